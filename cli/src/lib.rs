@@ -118,5 +118,11 @@ fn run(args: Vec<OsString>) -> ExitCode {
         // Without the runtime's threads, with which no process can enter a namespace.
         return mount::job::run(run_args, &args, &command);
     }
-    millpond_process::run::main(cli.memory_limit(), cli.worker_threads(), cli::run(cli))
+    let mut differs = false;
+    let code = millpond_process::run::main(cli.memory_limit(), cli.worker_threads(), async {
+        let result = Box::pin(cli::run(cli)).await;
+        differs = (result.as_ref()).is_err_and(|error| error.is::<snapshot::Differences>());
+        if differs { Ok(()) } else { result }
+    });
+    if differs { ExitCode::FAILURE } else { code }
 }

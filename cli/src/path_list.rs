@@ -1,11 +1,11 @@
-//! Reads lists of paths as editors, spreadsheets and `find` save them.
+//! Reads a whole list of paths into memory, within limits.
 
-use std::io::{Read, Write as _};
+use std::io::{BufReader, Cursor, Read, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
+use millpond_list::{ListError, ListReader, ListRow, unpack};
 use millpond_proto::job::MAX_LIST_BYTES;
-use millpond_proto::text::{self, TextError};
 
 /// Most bytes of a list before compression.
 const MAX_TEXT_BYTES: u64 = 8 << 30;
@@ -13,15 +13,14 @@ const MAX_TEXT_BYTES: u64 = 8 << 30;
 /// Bytes that are read at a time. No list has so many without the end of a path, or without a path.
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// Returns the lines of the list in `file`, or of standard input for `-`. Comments and lines without
-/// a path become empty, so that the others keep their numbers.
-pub(crate) fn read_list(file: &Path) -> anyhow::Result<Vec<String>> {
+/// Returns the paths of the list in `file`, or of standard input for `-`, each with its line.
+pub(crate) fn read_list(file: &Path) -> anyhow::Result<Vec<(u64, String)>> {
     let read = || {
-        let bytes = match file == Path::new("-") {
-            true => read_within_limits(std::io::stdin().lock(), MAX_LIST_BYTES)?,
-            false => read_within_limits(std::fs::File::open(file)?, MAX_LIST_BYTES)?,
+        let text = match file == Path::new("-") {
+            true => unpack(BufReader::new(std::io::stdin()))?,
+            false => unpack(BufReader::new(std::fs::File::open(file)?))?,
         };
-        anyhow::Ok(split_list(&bytes)?)
+        anyhow::Ok(split_list(read_within_limits(text, MAX_LIST_BYTES)?)?)
     };
     read().with_context(|| format!("cannot read the list {}", file.display()))
 }
@@ -51,45 +50,12 @@ fn read_within_limits(mut input: impl Read, max_compressed: usize) -> anyhow::Re
     Ok(zstd::bulk::decompress(&compressed.finish()?, len as usize)?)
 }
 
-/// Splits the content of a list into its lines.
-pub(crate) fn split_list(bytes: &[u8]) -> Result<Vec<String>, TextError> {
-    let mut text = text::decode_lossy(bytes);
-    // Paths are UTF-8, so other bytes can only come from an editor that saves Latin-1.
-    if text.contains('\u{fffd}') && !bytes.contains(&0) {
-        let chars = bytes.utf8_chunks().flat_map(|chunk| {
-            chunk
-                .valid()
-                .chars()
-                .chain(chunk.invalid().iter().copied().map(char::from))
-        });
-        text = chars.collect();
-    }
-    // Names from `find -print0` are exact. In UTF-16 without a byte order mark, half the bytes are NUL.
-    match text.matches('\0').count() {
-        0 => Ok(text
-            .lines()
-            .flat_map(|line| line.split('\r'))
-            .map(path_in)
-            .collect()),
-        count if count * 5 < bytes.len() * 2 => Ok(text.split('\0').map(str::to_owned).collect()),
-        _ => Err(TextError { line: 1 }),
-    }
-}
-
-/// Returns `line` without quotes and invisible marks. Blanks stay where they may be part of a name.
-fn path_in(line: &str) -> String {
-    let line = line.trim_matches(['\u{feff}', '\u{200b}', '\u{1a}']);
-    let cell = line.trim_matches(|c: char| c.is_whitespace() || c == ',' || c == ';');
-    let between = |quote: char| cell.strip_prefix(quote)?.strip_suffix(quote);
-    if cell.is_empty() || cell.starts_with('#') {
-        String::new()
-    } else if let Some(quoted) = between('"').or_else(|| between('\'')) {
-        quoted.replace("\"\"", "\"")
-    } else if cell.starts_with('/') || cell.starts_with("./") {
-        line.trim_start().to_owned()
-    } else {
-        line.to_owned()
-    }
+/// Returns the paths in the `text` of a list, each with its line.
+pub(crate) fn split_list(text: Vec<u8>) -> Result<Vec<(u64, String)>, ListError> {
+    let mut list = ListReader::new(Box::new(Cursor::new(text)))?;
+    let rows = std::iter::from_fn(|| list.next_row().transpose());
+    rows.map(|row| row.map(|ListRow { line, path, .. }| (line, path)))
+        .collect()
 }
 
 #[cfg(test)]

@@ -1,5 +1,9 @@
 //! The `millpond snapshot` command: fixed lists of the files of a data set.
 
+mod cluster;
+mod diff;
+mod verify;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,17 +11,16 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use indicatif::{HumanCount, ProgressBar, ProgressState, ProgressStyle};
-use millpond_snapshot::{
-    ChangedFile, DataSet, FileChange, Progress, RowSource, SnapshotInfo, Stage,
-};
+use millpond_snapshot::{DataSet, Progress, RowSource, SnapshotInfo, Stage};
+use millpond_ufs::object_call::Versioning;
 use serde::Serialize;
 
-use crate::connect::{classify_ufs_error, ufs_context};
+pub(crate) use self::cluster::snapshot_of_path;
+pub(crate) use self::diff::Differences;
+use crate::connect::{ClusterArgs, classify_ufs_error, ufs_context};
+use crate::namespace_paths::PathResolver;
 use crate::options::{option_map, parse_option};
 use crate::output::{self, PrintArgs, human, printable};
-
-/// Most changed files that the JSON of `verify` lists.
-const MAX_LISTED_CHANGES: usize = 100_000;
 
 /// Fix the files of a data set, so that every host reads the same ones on every day
 ///
@@ -25,6 +28,8 @@ const MAX_LISTED_CHANGES: usize = 100_000;
 /// beside the files. Mount it with --option snapshot=NAME.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SnapshotArgs {
+    #[command(flatten)]
+    cluster: ClusterArgs,
     #[command(subcommand)]
     command: SnapshotCommand,
 }
@@ -33,34 +38,41 @@ pub(crate) struct SnapshotArgs {
 enum SnapshotCommand {
     Create(CreateArgs),
     /// List the snapshots of a data set
-    #[command(after_help = "Example:
+    #[command(after_help = "Examples:
+  millpond snapshot ls /train
   millpond snapshot ls s3://bucket/train")]
     Ls(DataSetArgs),
-    /// Check a snapshot, and name its files that have changed in the bucket
-    ///
-    /// The command fails if the snapshot is damaged, or if the bucket has lost one of its files.
-    #[command(after_help = "Example:
-  millpond snapshot verify s3://bucket/train v1")]
-    Verify(NamedArgs),
-    /// Remove a snapshot
-    ///
-    /// The files stay. Mounts of the snapshot begin to fail.
-    #[command(after_help = "Example:
-  millpond snapshot rm s3://bucket/train v1")]
-    Rm(NamedArgs),
+    Diff(diff::DiffArgs),
+    Verify(verify::VerifyArgs),
+    Rm(RemoveArgs),
+}
+
+/// Remove a snapshot
+///
+/// The files stay. The command refuses a snapshot that the cluster has mounted. Mounts without a
+/// cluster, and those of other clusters, begin to fail.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:
+  millpond snapshot rm /train v1")]
+struct RemoveArgs {
+    #[command(flatten)]
+    snapshot: NamedArgs,
+    /// Remove it without asking whether the cluster has it mounted
+    #[arg(long)]
+    force: bool,
 }
 
 /// Make a snapshot of the files that a data set has now, or of those in a list
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  millpond snapshot create s3://bucket/train v1
+  millpond snapshot create /train v1
   millpond snapshot create s3://bucket/train cats --from-csv cats.csv
   millpond snapshot create s3://bucket/train v1 --inventory s3://reports/bucket/all/2026-11-01T01-00Z/manifest.json
   millpond snapshot create s3://public/train v1 --option snapshots=s3://mine/train")]
 struct CreateArgs {
     #[command(flatten)]
     snapshot: NamedArgs,
-    /// Take the files from a CSV file with the header path,size,etag, or only path
+    /// Take the files from a list: one path on each line, or CSV with the header path,size,etag
     #[arg(long, value_name = "FILE")]
     from_csv: Option<PathBuf>,
     /// Take the files from an S3 Inventory: the URI or path of its manifest.json
@@ -71,9 +83,9 @@ struct CreateArgs {
 /// The arguments that name a data set.
 #[derive(Debug, clap::Args)]
 struct DataSetArgs {
-    /// URI of the data set: s3://bucket/prefix, gs://… or az://…
-    #[arg(value_name = "URI")]
-    uri: String,
+    /// The data set: a path in the cluster such as /train, or s3://bucket/prefix, gs://… or az://…
+    #[arg(value_name = "PATH|URI")]
+    place: String,
     /// Option of the store, such as region=eu-central-1; may be repeated
     ///
     /// With snapshots=URI, the snapshots are kept there and not beside the files.
@@ -117,34 +129,29 @@ struct CreatedRow {
     hidden: u64,
 }
 
-/// The result of `verify`, as it is printed.
-#[derive(Debug, Serialize)]
-struct VerifiedRow {
-    #[serde(flatten)]
-    snapshot: SnapshotRow,
-    changed: u64,
-    lost: u64,
-    added: u64,
-    /// The first [`MAX_LISTED_CHANGES`] changed files.
-    changes: Vec<ChangeRow>,
-}
-
-#[derive(Debug, Serialize)]
-struct ChangeRow {
-    path: String,
-    change: &'static str,
-    readable: bool,
-}
-
 /// Runs `millpond snapshot`.
 pub(crate) async fn run(args: SnapshotArgs) -> anyhow::Result<()> {
+    let cluster = &args.cluster;
     match args.command {
-        SnapshotCommand::Create(args) => Box::pin(create(args)).await,
-        SnapshotCommand::Ls(args) => list(args).await,
-        SnapshotCommand::Verify(args) => Box::pin(verify(args)).await,
-        SnapshotCommand::Rm(NamedArgs { data_set, name }) => {
-            let removed = data_set.open().await?.remove(&name).await;
-            removed.map_err(classify_ufs_error)?;
+        SnapshotCommand::Create(args) => {
+            let work = async |opened: &DataSet, _: &ClusterArgs| create(opened, &args).await;
+            args.snapshot.data_set.run(cluster, work).await
+        }
+        SnapshotCommand::Ls(args) => {
+            let work = async |opened: &DataSet, _: &ClusterArgs| list(opened, args.output).await;
+            args.run(cluster, work).await
+        }
+        SnapshotCommand::Diff(args) => diff::run(&args, cluster).await,
+        SnapshotCommand::Verify(args) => verify::run(&args, cluster).await,
+        SnapshotCommand::Rm(RemoveArgs { snapshot, force }) => {
+            let NamedArgs { data_set, name } = &snapshot;
+            let work = async |opened: &DataSet, cluster: &ClusterArgs| {
+                if !force {
+                    cluster::check_unmounted(opened, name, cluster).await?;
+                }
+                opened.remove(name).await.map_err(classify_ufs_error)
+            };
+            data_set.run(cluster, work).await?;
             let json = serde_json::json!({ "name": name, "removed": true });
             (data_set.output).print(&json, format!("removed the snapshot {name}"))
         }
@@ -161,26 +168,41 @@ pub(crate) async fn uri_to_mount(
     uri.map_err(classify_ufs_error)
 }
 
-async fn create(args: CreateArgs) -> anyhow::Result<()> {
-    let NamedArgs { data_set, name } = args.snapshot;
-    let source = match (args.from_csv, args.inventory) {
+async fn create(opened: &DataSet, args: &CreateArgs) -> anyhow::Result<()> {
+    let NamedArgs { data_set, name } = &args.snapshot;
+    let source = match (args.from_csv.clone(), args.inventory.clone()) {
         (Some(file), _) => RowSource::Csv(file),
         (None, Some(manifest)) => RowSource::Inventory(manifest),
         (None, None) => RowSource::Listing,
     };
-    let opened = data_set.open().await?;
-    opened.check_new_name(&name).await?;
-    let keeps_versions = opened.keeps_versions().await?;
+    opened.check_new_name(name).await?;
+    let versioning = opened.versioning().await?;
     const LOSS: &str = "a file that is replaced or deleted fails with ESTALE once no cache has it";
-    output::notice(match keeps_versions {
-        Some(true) => "the bucket keeps versions: replaced and deleted files stay readable".into(),
-        Some(false) => format!("warning: the bucket keeps no versions to read: {LOSS}"),
+    output::notice(match versioning {
+        Some(Versioning::Enabled) => {
+            "the bucket keeps versions: replaced and deleted files stay readable".into()
+        }
+        Some(Versioning::Suspended) => format!(
+            "warning: the bucket keeps no versions of some or all of these files, since its \
+             versioning is suspended or excludes a prefix: {LOSS}"
+        ),
+        Some(Versioning::Off) => format!("warning: the bucket keeps no versions to read: {LOSS}"),
         None => format!("warning: the credentials may not ask for versioning; without it, {LOSS}"),
     });
     let (progress, bar) = show_progress()?;
-    let created = opened.create(&name, &source, keeps_versions == Some(true), &progress);
-    let created = created.await?;
+    let keeps_versions = versioning == Some(Versioning::Enabled);
+    let created = opened
+        .create(name, &source, keeps_versions, &progress)
+        .await?;
     bar.finish_and_clear();
+    if let Some(time) = created.inventory_time {
+        let minutes = time.elapsed().unwrap_or_default().as_secs() / 60;
+        output::notice(format!(
+            "the inventory is {} old: the snapshot lacks later changes, and files outside the \
+             inventory's filter; `millpond snapshot diff` names them",
+            humantime::format_duration(Duration::from_mins(minutes))
+        ));
+    }
     let (info, hidden) = (created.info, created.hidden);
     if hidden > 0 {
         output::notice(format!(
@@ -194,8 +216,8 @@ async fn create(args: CreateArgs) -> anyhow::Result<()> {
         .print(&CreatedRow { snapshot, hidden }, text)
 }
 
-async fn list(args: DataSetArgs) -> anyhow::Result<()> {
-    let listed = args.open().await?.list().await?.into_iter();
+async fn list(opened: &DataSet, format: PrintArgs) -> anyhow::Result<()> {
+    let listed = opened.list().await?.into_iter();
     let to_row = |(name, info): (String, Result<SnapshotInfo, _>)| match info {
         Ok(info) => info.into(),
         Err(error) => SnapshotRow {
@@ -206,14 +228,14 @@ async fn list(args: DataSetArgs) -> anyhow::Result<()> {
     };
     let rows: Vec<SnapshotRow> = listed.map(to_row).collect();
     if rows.is_empty() {
-        let text = "no snapshots; make one with `millpond snapshot create URI NAME`";
-        return args.output.print(&rows, text);
+        let text = "no snapshots; make one with `millpond snapshot create PATH NAME`";
+        return format.print(&rows, text);
     }
     for error in rows.iter().filter_map(|row| row.error.as_ref()) {
         output::notice(format!("warning: {}", printable(error)));
     }
     let header = ["name", "id", ">files", ">size", "created", "source"];
-    args.output.print_rows(rows, header, |row| {
+    format.print_rows(rows, header, |row| {
         [
             printable(&row.name),
             row.error.map_or(row.id, |_| "unusable".to_owned()),
@@ -223,44 +245,6 @@ async fn list(args: DataSetArgs) -> anyhow::Result<()> {
             printable(&row.source),
         ]
     })
-}
-
-async fn verify(args: NamedArgs) -> anyhow::Result<()> {
-    let NamedArgs { data_set, name } = args;
-    let opened = data_set.open().await?;
-    let (progress, bar) = show_progress()?;
-    let mut changes = Vec::new();
-    let report = |file: ChangedFile| {
-        let row = ChangeRow::from(file);
-        if !data_set.output.is_json() {
-            let state = if row.readable { "kept" } else { "lost" };
-            let text = format!("{:<10}  {state}  {}", row.change, printable(&row.path));
-            bar.suspend(|| output::line(text))?;
-        } else if changes.len() < MAX_LISTED_CHANGES {
-            changes.push(row);
-        }
-        anyhow::Ok(())
-    };
-    let found = opened.verify(&name, &progress, report).await?;
-    bar.finish_and_clear();
-    let (changed, lost, added) = (found.changed, found.lost, found.added);
-    let text = format!(
-        "{name}: {}; {changed} changed, {lost} lost; the bucket has {added} other files",
-        totals(&found.info)
-    );
-    let row = VerifiedRow {
-        snapshot: found.info.into(),
-        changed,
-        lost,
-        added,
-        changes,
-    };
-    data_set.output.print(&row, text)?;
-    anyhow::ensure!(
-        lost == 0,
-        "{lost} files of the snapshot cannot be read from the bucket"
-    );
-    Ok(())
 }
 
 fn totals(info: &SnapshotInfo) -> String {
@@ -275,6 +259,7 @@ fn show_progress() -> anyhow::Result<(Arc<Progress>, ProgressBar)> {
         let _ = match shown.get() {
             (Stage::Listing, rows) => write!(text, "found {} files", HumanCount(rows)),
             (Stage::Merging, rows) => write!(text, "sorted {} files", HumanCount(rows)),
+            (Stage::Reading, rows) => write!(text, "tried {} files", HumanCount(rows)),
             (Stage::Uploading, _) => write!(text, "storing the snapshot"),
         };
     };
@@ -285,10 +270,25 @@ fn show_progress() -> anyhow::Result<(Arc<Progress>, ProgressBar)> {
 }
 
 impl DataSetArgs {
-    async fn open(&self) -> anyhow::Result<DataSet> {
+    /// Runs `work` on the data set, with the flags for its cluster.
+    async fn run<T>(
+        &self,
+        cluster: &ClusterArgs,
+        work: impl AsyncFnOnce(&DataSet, &ClusterArgs) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         let options = option_map(self.options.clone())?;
-        let opened = DataSet::open(&self.uri, &options, ufs_context()).await;
-        opened.map_err(classify_ufs_error)
+        if !self.place.starts_with(['/', '.']) {
+            let opened = DataSet::open(&self.place, &options, ufs_context()).await;
+            return Box::pin(work(&opened.map_err(classify_ufs_error)?, cluster)).await;
+        }
+        let mut resolver = PathResolver::default();
+        let path = resolver.resolve(self.place.as_ref())?;
+        let cluster = resolver.cluster(cluster);
+        let session = Box::pin(cluster.file_system()).await?;
+        let in_session = async |fs: &millpond_client::FileSystem| {
+            work(&cluster::open(fs, &path, options).await?, &cluster).await
+        };
+        Box::pin(session.run(in_session)).await
     }
 }
 
@@ -306,20 +306,6 @@ impl From<SnapshotInfo> for SnapshotRow {
             keeps_versions: info.keeps_versions,
             created: created.map(|time| time.to_string()),
             error: None,
-        }
-    }
-}
-
-impl From<ChangedFile> for ChangeRow {
-    fn from(file: ChangedFile) -> Self {
-        Self {
-            path: file.path,
-            change: match file.change {
-                FileChange::Replaced => "replaced",
-                FileChange::Deleted => "deleted",
-                FileChange::WrongSize => "wrong_size",
-            },
-            readable: file.is_readable,
         }
     }
 }

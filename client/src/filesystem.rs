@@ -172,6 +172,18 @@ impl FileSystem {
         Arc::clone(self.services.cluster.snapshot().view())
     }
 
+    /// Returns the store behind `mount`, past all caches. With `nodes_only`, the nodes make its calls.
+    ///
+    /// # Errors
+    /// The view has no such mount, or its store cannot be opened.
+    pub async fn store_of(
+        &self,
+        mount: millpond_proto::MountId,
+    ) -> Result<Arc<dyn millpond_ufs::Ufs>, ClientError> {
+        let cluster = &self.services.cluster;
+        cluster.open_store(&cluster.snapshot(), mount).await
+    }
+
     /// Reports whether a coordinator is connected. If not, the view is the last one known. A standalone client counts
     /// as connected, since it needs no coordinator.
     pub fn is_live(&self) -> bool {

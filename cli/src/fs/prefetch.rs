@@ -82,7 +82,8 @@ fn common_mount(paths: &[PathBuf]) -> anyhow::Result<Option<LocalMount>> {
 
 /// Replaces the mount's hint list by the paths in `file`.
 fn send_hint_list(mount: &LocalMount, file: &Path, args: PrintArgs) -> anyhow::Result<()> {
-    let list = (read_list(file)?.join("\n") + "\n").into_bytes();
+    let paths = Vec::from_iter(read_list(file)?.into_iter().map(|(_, path)| path));
+    let list = (paths.join("\n") + "\n").into_bytes();
     mount.prefetch(&list)?;
     let lines = list.split(|byte| *byte == b'\n');
     let files = lines

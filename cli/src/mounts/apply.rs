@@ -68,7 +68,11 @@ pub(super) async fn run(args: MountsApplyArgs, cluster: &ClusterArgs) -> anyhow:
         no_check: args.no_check,
         dry_run: true,
     };
-    for some in changes.chunks(PARALLEL_TRIALS) {
+    // The cluster can check a snapshot only once it has its base.
+    let has_base = |it: &Mount| it.snapshot_of().is_none() || present.base_of(it).is_some();
+    let mut checked = changes.clone();
+    checked.retain(|it| !matches!(it, Change::Add(to) | Change::Replace(to) if !has_base(to)));
+    for some in checked.chunks(PARALLEL_TRIALS) {
         try_join_all(some.iter().map(|change| change.check(&control, &trial))).await?;
     }
     let described: Vec<_> = changes.iter().map(|change| change.describe()).collect();
@@ -89,8 +93,11 @@ pub(super) async fn run(args: MountsApplyArgs, cluster: &ClusterArgs) -> anyhow:
 async fn with_snapshot_ids(table: &MountTable) -> anyhow::Result<MountTable> {
     let mut resolved = MountTable::default();
     for mut mount in table.iter().cloned() {
-        let uri = crate::snapshot::uri_to_mount(&mount.ufs, &mut mount.options).await;
-        mount.ufs = uri.with_context(|| format!("{} cannot be applied", mount.path))?;
+        // With a base, the URI has the id already, and must keep the spelling of the base's.
+        if mount.snapshot_of().is_none() {
+            let uri = crate::snapshot::uri_to_mount(&mount.ufs, &mut mount.options).await;
+            mount.ufs = uri.with_context(|| format!("{} cannot be applied", mount.path))?;
+        }
         resolved.add(mount)?;
     }
     Ok(resolved)
@@ -128,6 +135,12 @@ fn plan<'a>(
             )),
         }
     }
+    // A snapshot goes before its base, and comes after it.
+    changes.sort_by_key(|change| match change {
+        Change::Remove(it) if it.snapshot_of().is_some() => 0,
+        Change::Add(it) | Change::Replace(it) if it.snapshot_of().is_some() => 2,
+        _ => 1,
+    });
     Ok(changes)
 }
 

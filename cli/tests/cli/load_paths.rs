@@ -204,11 +204,7 @@ fn a_list_names_the_same_files_however_it_is_saved() {
         "./d/a\0./é b\0",
         "other \n",
     ];
-    for list in texts
-        .map(str::as_bytes)
-        .into_iter()
-        .chain([&b"d/a\n\xe9 b\n"[..]])
-    {
+    for list in texts.map(str::as_bytes) {
         fs::write(&file, list).unwrap();
         let job = lake.json(&["load", "/data", "--list", &file, "--wait"]);
         assert!(
@@ -217,9 +213,9 @@ fn a_list_names_the_same_files_however_it_is_saved() {
             list.escape_ascii()
         );
     }
-    fs::write(&file, "d\0/\0a\0\n\0").unwrap();
-    assert!(
-        lake.refused(&["load", "/data", "--list", &file])
-            .contains("save the file as UTF-8")
-    );
+    for unknown_encoding in [&b"d\0/\0a\0\n\0"[..], b"d/a\n\xe9 b\n"] {
+        fs::write(&file, unknown_encoding).unwrap();
+        let error = lake.refused(&["load", "/data", "--list", &file]);
+        assert!(error.contains("save the file as UTF-8"), "{error}");
+    }
 }

@@ -8,17 +8,17 @@ use serde_json::Value;
 use super::support::lake::Lake;
 
 /// The flag with a token.
-struct Token(String);
+pub(crate) struct Token(String);
 
 impl Token {
-    fn new(lake: &Lake, name: &str, flags: &[&str]) -> Self {
+    pub(crate) fn new(lake: &Lake, name: &str, flags: &[&str]) -> Self {
         let file = lake.path(name);
         fs::write(&file, lake.run(&[&["token", "create"], flags].concat())).unwrap();
         Self(format!("--token-file={}", file.display()))
     }
 
     /// Returns `args` with this token.
-    fn on<'a>(&'a self, args: &[&'a str]) -> Vec<&'a str> {
+    pub(crate) fn on<'a>(&'a self, args: &[&'a str]) -> Vec<&'a str> {
         [args, &[self.0.as_str()]].concat()
     }
 }

@@ -12,7 +12,9 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use millpond_proto::store_kind::SNAPSHOT_OBJECT_PREFIX;
-use millpond_proto::{ErrorKind, MetadataOptions, Refusal, compiled_once};
+use millpond_proto::{
+    ErrorKind, MetadataOptions, Mount, MountPath, MountTable, Refusal, compiled_once,
+};
 use millpond_ufs::object_call::{KeyBatch, KeyQuery, ObjectCall, Versioning};
 use millpond_ufs::parts::{abort_on_error, equal_parts, send_parts};
 use millpond_ufs::{Attributes, Condition, RemoveMode, Ufs, UfsContext, UfsError, UfsOp};
@@ -25,6 +27,7 @@ use crate::object::{NodeCache, ObjectReader, RangeCache};
 use crate::reader::{FoundObject, Snapshot, find_object, unusable};
 use crate::sort::SortedRow;
 use crate::sources::{CollectedRows, ROWS_PER_TURN, RowSource};
+use crate::subdirectory::Subdirectory;
 
 /// Bytes of a part of the upload. With 10,000 of them, a snapshot has room for a billion files.
 const PART_LEN: u64 = 16 << 20;
@@ -35,6 +38,9 @@ const PARALLEL_PARTS: usize = 4;
 /// Snapshots whose roots are read at a time.
 const PARALLEL_ROOTS: usize = 16;
 
+/// The memory for which a command's cache is sized. That holds the ranges of two passes at once.
+const COMMAND_MEMORY: u64 = 128 << 20;
+
 /// A prefix of a bucket, and its snapshots.
 ///
 /// [`create`](Self::create) and [`verify`](Self::verify) are for commands: they sort and compress
@@ -43,7 +49,9 @@ pub struct DataSet {
     pub(crate) store: Arc<dyn Ufs>,
     snapshots: ObjectReader,
     location: Location,
-    context: UfsContext,
+    /// `None` if another process reaches the store for this one.
+    context: Option<UfsContext>,
+    cluster_path: Option<MountPath>,
 }
 
 millpond_proto::debug_fields!(DataSet { store, snapshots });
@@ -78,6 +86,8 @@ pub struct Created {
     pub info: SnapshotInfo,
     /// The number of keys that it leaves out because no mount can show them.
     pub hidden: u64,
+    /// The time at which its inventory was begun, if it was made of one.
+    pub inventory_time: Option<SystemTime>,
 }
 
 /// The step at which a command is.
@@ -88,6 +98,8 @@ pub enum Stage {
     Listing,
     /// The sorted rows are written or compared.
     Merging,
+    /// The files are compared with the bucket, and tried.
+    Reading,
     /// The snapshot is sent to its bucket.
     Uploading,
 }
@@ -127,7 +139,52 @@ impl DataSet {
         context: UfsContext,
     ) -> Result<Self, UfsError> {
         let location = Location::new(uri, &MetadataOptions::driver_options(options))?;
-        Self::at(location, context, RangeCache::for_memory(0), None).await
+        Self::at(
+            location,
+            context,
+            RangeCache::for_memory(COMMAND_MEMORY),
+            None,
+        )
+        .await
+    }
+
+    /// Opens the directory `dir` of `mount`, whose `store` the cache nodes reach for this process.
+    ///
+    /// # Errors
+    /// `Invalid` for a store or an option that does not work with snapshots.
+    pub fn through(store: Arc<dyn Ufs>, mount: &Mount, dir: &str) -> Result<Self, UfsError> {
+        let uri = millpond_proto::path::join(mount.ufs.trim_end_matches('/'), dir);
+        let location = Location::new(&uri, &MetadataOptions::driver_options(&mount.options))?;
+        let store: Arc<dyn Ufs> = Arc::new(Subdirectory {
+            store,
+            dir: dir.to_owned(),
+            uri: location.source.clone(),
+        });
+        Ok(Self {
+            snapshots: ObjectReader {
+                store: Arc::clone(&store),
+                cache: RangeCache::for_memory(COMMAND_MEMORY),
+                nodes: None,
+            },
+            store,
+            location,
+            context: None,
+            cluster_path: None,
+        })
+    }
+
+    /// Lets the paths of a list also begin with `path`, at which a cluster shows the data set.
+    pub fn set_cluster_path(&mut self, path: MountPath) {
+        self.cluster_path = Some(path);
+    }
+
+    /// Returns the texts with which the whole name of one of its files begins.
+    pub(crate) fn roots(&self) -> Vec<String> {
+        let path = self.cluster_path.as_ref().map(MountPath::as_str);
+        let roots = [self.uri()].into_iter().chain(path);
+        roots
+            .map(|it| format!("{}/", it.trim_end_matches('/')))
+            .collect()
     }
 
     pub(crate) async fn at(
@@ -151,7 +208,8 @@ impl DataSet {
             store,
             snapshots,
             location,
-            context,
+            context: Some(context),
+            cluster_path: None,
         })
     }
 
@@ -165,23 +223,27 @@ impl DataSet {
         &*self.snapshots.store
     }
 
-    /// Opens another bucket of S3 with the same options.
-    pub(crate) async fn open_bucket(&self, name: &str) -> Result<Arc<dyn Ufs>, UfsError> {
+    /// Opens exactly this `prefix` of another `bucket` of S3, with the same options.
+    pub(crate) async fn open_other(
+        &self,
+        bucket: &str,
+        prefix: &str,
+    ) -> Result<Arc<dyn Ufs>, SnapshotError> {
+        let context = self.context.clone().ok_or_else(|| {
+            let cause = "an inventory lies outside the cluster mount, whose credentials only the \
+                         cache nodes have; name the data set by its URI, with credentials";
+            SnapshotError::Input(cause.to_owned())
+        })?;
         let options = &self.location.driver_options;
-        millpond_ufs::open(&format!("s3://{name}"), options, self.context.clone()).await
+        Ok(millpond_ufs::open::open_exact_prefix(bucket, prefix, options, context).await?)
     }
 
-    /// Reports whether the bucket keeps the versions that are replaced or deleted from now on.
-    /// Returns `None` if the credentials may not ask.
+    /// Returns the state of the bucket's versioning for the data set; `None` if the credentials may
+    /// not ask.
     ///
     /// # Errors
     /// The store does not answer.
-    pub async fn keeps_versions(&self) -> Result<Option<bool>, UfsError> {
-        Ok(self.versioning().await?.map(|it| it == Versioning::Enabled))
-    }
-
-    /// Returns the state of the bucket's versioning; `None` if the credentials may not ask.
-    pub(crate) async fn versioning(&self) -> Result<Option<Versioning>, UfsError> {
+    pub async fn versioning(&self) -> Result<Option<Versioning>, UfsError> {
         match self.store.object_call("", &ObjectCall::Versioning).await {
             Ok(answer) => Ok(Some(Versioning::try_from(answer)?)),
             Err(error) if error.kind() == ErrorKind::Denied => Ok(None),
@@ -244,6 +306,7 @@ impl DataSet {
         Ok(Created {
             info: SnapshotInfo::new(parsed, id, root, created),
             hidden: rows.hidden,
+            inventory_time: rows.inventory_time,
         })
     }
 
@@ -307,6 +370,42 @@ impl DataSet {
         let described = stream::iter(names).map(describe).buffered(PARALLEL_ROOTS);
         let described: Vec<_> = described.try_collect().await?;
         Ok(described.into_iter().flatten().collect())
+    }
+
+    /// Returns the facts about the snapshot `name`.
+    ///
+    /// # Errors
+    /// It is missing or damaged, or one of another data set; an error of the store.
+    #[compiled_once]
+    pub async fn info(&self, name: &str) -> Result<SnapshotInfo, UfsError> {
+        let name = self.parse_name(name)?;
+        Ok(SnapshotInfo::of(&name, &self.snapshot(&name).await?))
+    }
+
+    /// Returns the paths at which `table` has the snapshot `name` mounted.
+    ///
+    /// # Errors
+    /// The name is wrong.
+    pub async fn mounts_of(
+        &self,
+        name: &str,
+        table: &MountTable,
+    ) -> Result<Vec<MountPath>, UfsError> {
+        let name = self.parse_name(name)?;
+        let place = |it: &Location| it.place.clone().unwrap_or_else(|| it.source.clone());
+        let named = |mount: &Mount| {
+            let (location, other) = Location::of_snapshot(&mount.ufs, &mount.options).ok()?;
+            let is_same = other.name == name.name && place(&location) == place(&self.location);
+            is_same.then(|| (mount.path.clone(), other.id))
+        };
+        let mut mounts: Vec<_> = table.iter().filter_map(named).collect();
+        // Another id is that of an earlier snapshot with this name, or of one at another endpoint.
+        if !mounts.is_empty()
+            && let Ok(found) = Box::pin(self.snapshot(&name)).await
+        {
+            mounts.retain(|(_, id)| *id == Some(found.id));
+        }
+        Ok(mounts.into_iter().map(|(path, _)| path).collect())
     }
 
     /// Removes the snapshot `name`, also if it is damaged. Its files stay.

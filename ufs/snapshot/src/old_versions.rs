@@ -17,6 +17,16 @@ pub(crate) enum OldVersion {
     Hidden,
 }
 
+impl OldVersion {
+    /// Returns the reason why a file with this outcome cannot be read.
+    pub(crate) const fn reason_of_loss(&self) -> &'static str {
+        match self {
+            Self::Hidden => "to find old versions, allow s3:ListBucketVersions",
+            _ => "the bucket does not keep its old version",
+        }
+    }
+}
+
 /// Searches for the version of the file at `path` that had the ETag `wanted`.
 pub(crate) async fn find(
     store: &dyn Ufs,

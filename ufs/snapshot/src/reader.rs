@@ -6,8 +6,9 @@ use std::time::SystemTime;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use millpond_proto::ErrorKind;
+use millpond_ufs::error::if_found;
 use millpond_ufs::object_call::{ObjectCall, ObjectInfo};
-use millpond_ufs::{UfsError, UfsOp};
+use millpond_ufs::{Metadata, Ufs, UfsError, UfsOp};
 
 use crate::address::SnapshotName;
 use crate::format::{Damage, Hash, Part, Root, part_with};
@@ -113,23 +114,24 @@ impl Snapshot {
 
     /// Returns the rows in `dir` whose names are not less than `start`.
     pub(crate) fn rows_in(self: &Arc<Self>, dir: &str, start: &str) -> RowStream {
-        self.scan((dir, start), true)
+        let next = async |mut scan: Scan| Ok(scan.next_rows().await?.map(|rows| (rows, scan)));
+        stream::try_unfold(self.scan((dir, start), true), next).boxed()
     }
 
-    pub(crate) fn all_rows(self: &Arc<Self>) -> RowStream {
-        self.scan(("", ""), false)
+    /// Returns the lines of each frame. The stream ends after its first error.
+    pub(crate) fn all_frames(self: &Arc<Self>) -> BoxStream<'static, Result<String, UfsError>> {
+        let next = async |mut scan: Scan| Ok(scan.next_frame().await?.map(|text| (text, scan)));
+        stream::try_unfold(self.scan(("", ""), false), next).boxed()
     }
 
-    fn scan(self: &Arc<Self>, start: RowKey<'_>, is_of_directory: bool) -> RowStream {
-        let scan = Scan {
+    fn scan(self: &Arc<Self>, start: RowKey<'_>, is_of_directory: bool) -> Scan {
+        Scan {
             snapshot: Arc::clone(self),
             start: (start.0.to_owned(), start.1.to_owned()),
             is_of_directory,
             next_page: part_with(&self.root.pages, start),
             frames: Vec::new().into_iter(),
-        };
-        let next = async |mut scan: Scan| Ok(scan.next().await?.map(|rows| (rows, scan)));
-        stream::try_unfold(scan, next).boxed()
+        }
     }
 
     async fn page(&self, page: &Part) -> Result<Vec<Part>, UfsError> {
@@ -153,15 +155,16 @@ impl Snapshot {
         Row::parse_line(line).ok_or_else(|| self.damaged(Damage::Undecodable))
     }
 
-    fn damaged(&self, damage: Damage) -> UfsError {
+    /// Returns the error for this `damage`.
+    pub(crate) fn damaged(&self, damage: Damage) -> UfsError {
         let uri = self.reader.store.object_uri(&self.object.path);
         unusable(&uri, damage.to_string())
     }
 }
 
 impl Scan {
-    /// Returns the wanted rows of the next frame, which may be none; `None` at the end.
-    async fn next(&mut self) -> Result<Option<Vec<Row>>, UfsError> {
+    /// Returns the lines of the next frame; `None` at the end.
+    async fn next_frame(&mut self) -> Result<Option<String>, UfsError> {
         let snapshot = &self.snapshot;
         let start = (self.start.0.as_str(), self.start.1.as_str());
         let is_beyond = |path: &str| self.is_of_directory && key_of(path).0 > start.0;
@@ -177,11 +180,20 @@ impl Scan {
         let Some(frame) = self.frames.next().filter(|it| !is_beyond(&it.first)) else {
             return Ok(None);
         };
-        let text = snapshot.frame(&frame, Access::InOrder).await?;
+        snapshot.frame(&frame, Access::InOrder).await.map(Some)
+    }
+
+    /// Returns the wanted rows of the next frame, which may be none; `None` at the end.
+    async fn next_rows(&mut self) -> Result<Option<Vec<Row>>, UfsError> {
+        let Some(text) = self.next_frame().await? else {
+            return Ok(None);
+        };
+        let start = (self.start.0.as_str(), self.start.1.as_str());
+        let is_beyond = |path: &str| key_of(path).0 > start.0;
         let lines: Vec<&str> = text.lines().collect();
         let from = &lines[lines.partition_point(|line| key_of(&path_in(line)) < start)..];
         let wanted = &from[..from.partition_point(|line| !is_beyond(&path_in(line)))];
-        let rows = wanted.iter().map(|line| snapshot.parse(line));
+        let rows = wanted.iter().map(|line| self.snapshot.parse(line));
         rows.collect::<Result<_, _>>().map(Some)
     }
 }
@@ -192,16 +204,30 @@ pub(crate) async fn find_object(
     path: String,
 ) -> Result<Option<FoundObject>, UfsError> {
     let store = &reader.store;
-    let described = store.object_call(&path, &ObjectCall::Describe(None)).await;
-    let Some(answer) = millpond_ufs::error::if_found(described)? else {
+    let Some(metadata) = describe(&**store, &path).await? else {
         return Ok(None);
     };
-    let metadata = ObjectInfo::try_from(answer)?.metadata;
     let uri = store.object_uri(&path);
     let version = metadata.version;
     let version = version.ok_or_else(|| unusable(&uri, "the store gives it no ETag".into()))?;
     let object = StoredObject::in_store(&**store, path, version, metadata.size);
     Ok(Some((object, metadata.mtime)))
+}
+
+/// Returns the attributes of the latest object at `path`, or `None` if there is none.
+pub(crate) async fn describe(store: &dyn Ufs, path: &str) -> Result<Option<Metadata>, UfsError> {
+    match if_found(store.object_call(path, &ObjectCall::Describe(None)).await) {
+        Ok(Some(answer)) => Ok(Some(ObjectInfo::try_from(answer)?.metadata)),
+        Err(error) if !hides_absence(store, path, &error).await => Err(error),
+        Ok(None) | Err(_) => Ok(None),
+    }
+}
+
+/// Reports whether a request for the object at `path` was refused with `error` because there is
+/// none. Some policies make a store answer 403 in place of 404, so this costs a listing.
+pub(crate) async fn hides_absence(store: &dyn Ufs, path: &str, error: &UfsError) -> bool {
+    error.kind() == ErrorKind::Denied
+        && if_found(store.stat(path).await).is_ok_and(|it| it.is_none_or(|it| it.is_directory()))
 }
 
 /// Returns the error of a snapshot whose object at `uri` is missing, damaged or another one.

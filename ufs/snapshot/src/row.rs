@@ -14,6 +14,9 @@ pub(crate) const HEADER: &str = "path,size,etag,mtime\n";
 /// Most bytes of a path. S3 allows 1,024 bytes, and Azure as many characters.
 pub(crate) const MAX_PATH_LEN: usize = 4096;
 
+/// Most names in a path: as many as a key of S3 has room for. Each has a row with its whole path.
+pub(crate) const MAX_DEPTH: usize = 512;
+
 /// Most bytes of an ETag.
 const MAX_ETAG_LEN: usize = 256;
 
@@ -131,7 +134,8 @@ pub(crate) fn quoted(path: &str) -> Cow<'_, str> {
     }
 }
 
-fn unquoted(field: &str) -> Cow<'_, str> {
+/// Undoes [`quoted`].
+pub(crate) fn unquoted(field: &str) -> Cow<'_, str> {
     match field.strip_prefix('"').and_then(|it| it.strip_suffix('"')) {
         Some(inner) => inner.replace("\"\"", "\"").into(),
         None => field.into(),
@@ -148,8 +152,9 @@ pub(crate) fn bare_etag(etag: &str) -> Option<&str> {
 /// Returns the first name in `path` that no snapshot can have, with its position.
 pub(crate) fn hidden_name(path: &str) -> Option<(usize, &str)> {
     let mut at = 0;
-    for name in path.strip_suffix('/').unwrap_or(path).split('/') {
-        if find_fault(name).is_some() || is_own_name(name) || at + name.len() > MAX_PATH_LEN {
+    for (depth, name) in (1..).zip(path.strip_suffix('/').unwrap_or(path).split('/')) {
+        let is_beyond = depth > MAX_DEPTH || at + name.len() > MAX_PATH_LEN;
+        if is_beyond || find_fault(name).is_some() || is_own_name(name) {
             return Some((at, name));
         }
         at += name.len() + 1;

@@ -24,8 +24,11 @@ pub(crate) const RUN_LEN: usize = 64 << 20;
 /// Bytes that a run is compressed with, as a power of two. The merge needs as many for each run.
 const WINDOW_LOG: u32 = 16;
 
-/// Most directories that are remembered to have their records.
-const MAX_KNOWN_DIRECTORIES: usize = 100_000;
+/// Most bytes for the directories that are remembered to have their records.
+const MAX_KNOWN_LEN: usize = 16 << 20;
+
+/// Bytes that such a directory takes beside its path.
+const KNOWN_OVERHEAD: usize = 64;
 
 /// A row, and the line of the user's list that it comes from, or 0.
 pub(crate) type NumberedRow = (Row, u64);
@@ -37,6 +40,7 @@ pub(crate) struct RowSorter {
     /// The place of each record in `records`, without its line end.
     bounds: Vec<Range<u32>>,
     known_directories: HashSet<String>,
+    known_len: usize,
     /// The sorted runs, one after the other. It has no name, so a killed process leaves nothing.
     file: File,
     runs: Vec<Range<u64>>,
@@ -70,6 +74,7 @@ impl RowSorter {
             records: String::new(),
             bounds: Vec::new(),
             known_directories: HashSet::new(),
+            known_len: 0,
             file: tempfile::tempfile()?,
             runs: Vec::new(),
         })
@@ -95,11 +100,13 @@ impl RowSorter {
 
     /// Adds the directory at `path` and those above it.
     fn add_directories(&mut self, mut path: &str) {
-        if self.known_directories.len() >= MAX_KNOWN_DIRECTORIES {
+        if self.known_len >= MAX_KNOWN_LEN {
+            self.known_len = 0;
             self.known_directories.clear();
         }
         while !path.is_empty() && !self.known_directories.contains(path) {
             self.known_directories.insert(path.to_owned());
+            self.known_len += path.len() + KNOWN_OVERHEAD;
             let (dir, name) = key_of(path);
             self.add(format_args!("{dir}\0{name}\0"));
             self.add(format_args!("{dir}\0{name}/\0"));

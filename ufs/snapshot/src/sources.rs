@@ -6,6 +6,7 @@ mod inventory;
 mod listing;
 
 use std::path::PathBuf;
+use std::time::SystemTime;
 
 use millpond_ufs::name::is_rename_mark;
 
@@ -38,6 +39,8 @@ pub(crate) struct CollectedRows {
     pub(crate) hidden: u64,
     /// True if the store itself has told all sizes.
     pub(crate) has_true_sizes: bool,
+    /// The time at which the inventory was begun, if the source is one that tells it.
+    pub(crate) inventory_time: Option<SystemTime>,
 }
 
 /// Takes the rows of a source.
@@ -56,6 +59,7 @@ impl RowSource {
         progress: &Progress,
     ) -> Result<CollectedRows, SnapshotError> {
         let mut rows = Collector::new(progress)?;
+        let mut inventory_time = None;
         let has_true_sizes = match self {
             Self::Listing => {
                 listing::list(&*data_set.store, &mut rows).await?;
@@ -63,7 +67,7 @@ impl RowSource {
             }
             Self::Csv(path) => csv_checks::read_checked(data_set, path, &mut rows).await?,
             Self::Inventory(manifest) => {
-                inventory::read(data_set, manifest, &mut rows).await?;
+                inventory_time = inventory::read(data_set, manifest, &mut rows).await?;
                 false
             }
         };
@@ -71,6 +75,7 @@ impl RowSource {
             sorted: rows.sorter.finish()?,
             hidden: rows.hidden,
             has_true_sizes,
+            inventory_time,
         })
     }
 }

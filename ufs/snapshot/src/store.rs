@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use self::files::FileReader;
+pub(crate) use self::files::is_changed;
 use crate::address::{Location, SnapshotName, expand_option};
 use crate::data_set::DataSet;
 use crate::format::Hash;

@@ -1,6 +1,7 @@
 //! Tests through the commands and the store, against an S3 server.
 
 mod changes;
+mod diff;
 mod format;
 mod lists;
 mod trees;
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use futures::TryStreamExt as _;
 use millpond_proto::path::join;
 use millpond_s3_fixture::S3Fixture;
+use millpond_ufs::object_call::Versioning;
 use millpond_ufs::{Ufs, UfsContext, UfsError, read_to_bytes};
 
 use crate::{Created, DataSet, Progress, RangeCache, RowSource, SnapshotError};
@@ -53,7 +55,7 @@ impl Lake {
 
     async fn create(&self, name: &str, source: RowSource) -> Result<Created, SnapshotError> {
         let data_set = self.data_set().await;
-        let keeps_versions = data_set.keeps_versions().await? == Some(true);
+        let keeps_versions = data_set.versioning().await? == Some(Versioning::Enabled);
         let progress = Progress::default();
         Box::pin(data_set.create(name, &source, keeps_versions, &progress)).await
     }

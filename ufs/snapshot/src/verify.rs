@@ -1,26 +1,34 @@
-//! Compares a snapshot with what its bucket has now.
+//! Compares a snapshot with what its bucket has now, and tries to read its files.
 
-use std::cmp::Ordering;
 use std::sync::Arc;
 
-use futures::TryStreamExt as _;
-use futures::future::try_join_all;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_proto::FileVersion;
 use millpond_ufs::object_call::Versioning;
-use millpond_ufs::{Ufs, UfsError};
+use millpond_ufs::{Ufs, UfsError, read_to_bytes};
 
 use crate::data_set::{DataSet, Progress, SnapshotInfo, Stage};
 use crate::error::SnapshotError;
+use crate::merge::{FileLine, Pair, Side, Wanted, next_pairs};
 use crate::old_versions::{self, OldVersion};
+use crate::reader::describe;
 use crate::row::Row;
-use crate::sort::SortedRows;
 use crate::sources::RowSource;
+use crate::store::is_changed;
 
-/// Searches for old versions that run at a time.
-const PARALLEL_SEARCHES: usize = 64;
+/// Files that are tried at a time.
+const PARALLEL_TRIALS: usize = 64;
 
-/// The way in which a file differs from its row.
+/// Files that are tried before they are reported. No request is under way while `report` waits.
+const BATCH_LEN: usize = 4096;
+
+/// The way in which the object at a path differs from the snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileChange {
+    /// It is the snapshot's file.
+    Unchanged,
+    /// The snapshot has no such file.
+    Added,
     /// The object has another ETag.
     Replaced,
     /// There is no object.
@@ -29,15 +37,24 @@ pub enum FileChange {
     WrongSize,
 }
 
-/// A file of a snapshot that is not the present object at its path.
+/// A file that was added or changed, or that cannot be read.
 #[derive(Debug, Clone)]
 pub struct ChangedFile {
     /// Its path in the data set.
     pub path: String,
     /// The difference.
     pub change: FileChange,
-    /// True if the bucket still has its version.
-    pub is_readable: bool,
+    /// The reason why the snapshot's version cannot be read from the bucket, if that is so.
+    pub loss: Option<String>,
+}
+
+/// The files of which a byte is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tried {
+    /// All files of the snapshot.
+    All,
+    /// Only those that were replaced or deleted.
+    Changed,
 }
 
 /// The totals of a comparison.
@@ -47,28 +64,29 @@ pub struct Comparison {
     pub info: SnapshotInfo,
     /// Files that differ from the present objects.
     pub changed: u64,
-    /// The number of changed files that cannot be read from the bucket.
+    /// Files that cannot be read from the bucket.
     pub lost: u64,
     /// Objects that the snapshot does not have.
     pub added: u64,
 }
 
-/// The present files of a bucket, in the order of a snapshot's rows.
-struct PresentFiles {
-    rows: SortedRows,
-    next: Option<Row>,
-    /// The number of those that no row has asked for.
-    skipped: u64,
+/// Tries to read files from a bucket.
+struct Trial<'a> {
+    store: &'a dyn Ufs,
+    /// False if a search for an old version would only cost a request.
+    may_be_kept: bool,
 }
 
 impl DataSet {
-    /// Reads the whole snapshot `name`, lists the bucket, and passes each changed file to `report`.
+    /// Reads the whole snapshot `name`, lists the bucket, and reads a byte of the `tried` files.
+    /// Passes each file to `report` that was added or changed, or cannot be read.
     ///
     /// # Errors
-    /// The snapshot is missing or damaged; an error of the store or of `report`.
+    /// The snapshot is missing or damaged; the store does not answer; an error of `report`.
     pub async fn verify<E: From<SnapshotError>>(
         &self,
         name: &str,
+        tried: Tried,
         progress: &Progress,
         mut report: impl FnMut(ChangedFile) -> Result<(), E>,
     ) -> Result<Comparison, E> {
@@ -76,105 +94,131 @@ impl DataSet {
         let name = self.parse_name(name).map_err(failed)?;
         let snapshot = Arc::new(self.snapshot(&name).await.map_err(failed)?);
         let listed = Box::pin(RowSource::Listing.collect(self, progress)).await?;
-        let mut present = PresentFiles::new(listed.sorted)?;
-        // Without versions, a search for each changed file would only cost requests.
-        let may_be_kept = snapshot.root.keeps_versions
-            || self.versioning().await.map_err(failed)? != Some(Versioning::Off);
+        let trial = Trial {
+            store: &*self.store,
+            may_be_kept: snapshot.root.keeps_versions
+                || self.versioning().await.map_err(failed)? != Some(Versioning::Off),
+        };
         let mut result = Comparison {
             info: SnapshotInfo::of(&name, &snapshot),
             changed: 0,
             lost: 0,
             added: 0,
         };
-        progress.set_stage(Stage::Merging);
-        let mut frames = snapshot.all_rows();
-        let mut compared = 0;
-        while let Some(rows) = frames.try_next().await.map_err(failed)? {
-            let mut changed = Vec::new();
-            for row in rows.iter().filter(|row| !row.is_directory()) {
-                changed.extend(present.compare(row)?.map(|change| (row, change)));
+        progress.set_stage(Stage::Reading);
+        let mut old = Side::of_snapshot(snapshot);
+        let mut new = Side::of_listing(listed.sorted);
+        let mut examined = 0;
+        let mut has_more = true;
+        while has_more {
+            progress.set_rows(examined);
+            let mut batch = Vec::new();
+            while has_more && batch.len() < BATCH_LEN {
+                let visit = |pair: Pair<'_>| {
+                    let (row, change) = classify(pair);
+                    if change != FileChange::Unchanged || tried == Tried::All {
+                        batch.push((row, change));
+                    }
+                    Ok::<_, SnapshotError>(())
+                };
+                has_more = next_pairs(&mut old, &mut new, Wanted::All, visit).await?;
             }
-            for some in changed.chunks(PARALLEL_SEARCHES) {
-                let store = may_be_kept.then_some(&*self.store);
-                let files = some
-                    .iter()
-                    .map(|(row, change)| examine(store, row, *change));
-                for file in try_join_all(files).await.map_err(failed)? {
-                    result.changed += 1;
-                    result.lost += u64::from(!file.is_readable);
-                    report(file)?;
+            examined += batch.len() as u64;
+            let trials = stream::iter(batch).map(|(row, change)| trial.examine(row, change));
+            let files = trials.buffered(PARALLEL_TRIALS).try_collect::<Vec<_>>();
+            for file in files.await.map_err(failed)? {
+                result.lost += u64::from(file.loss.is_some());
+                match file.change {
+                    FileChange::Unchanged if file.loss.is_none() => continue,
+                    FileChange::Unchanged => {}
+                    FileChange::Added => result.added += 1,
+                    _ => result.changed += 1,
                 }
+                report(file)?;
             }
-            compared += rows.len() as u64;
-            progress.set_rows(compared);
-            tokio::task::yield_now().await;
         }
-        result.added = present.count_unasked()?;
         Ok(result)
     }
 }
 
-/// Finds out whether `store`, if it may keep versions, still has that of `row`.
-async fn examine(
-    store: Option<&dyn Ufs>,
-    row: &Row,
-    change: FileChange,
-) -> Result<ChangedFile, UfsError> {
-    let old = match store.filter(|_| change != FileChange::WrongSize) {
-        Some(store) => old_versions::find(store, &row.path, &row.version()).await?,
-        None => OldVersion::Lost,
+/// Returns the row of a pair of the snapshot and the bucket, and what the listing says about it.
+fn classify(pair: Pair<'_>) -> (Row, FileChange) {
+    let (file, change): (FileLine<'_>, _) = match pair {
+        Pair::New(object) => (object, FileChange::Added),
+        Pair::Old(file) => (file, FileChange::Deleted),
+        Pair::Both(file, object) if file.etag != object.etag => (file, FileChange::Replaced),
+        Pair::Both(file, object) if file.size != object.size => (file, FileChange::WrongSize),
+        Pair::Both(file, _) => (file, FileChange::Unchanged),
     };
-    Ok(ChangedFile {
-        path: row.path.clone(),
-        change,
-        is_readable: matches!(old, OldVersion::Kept(_, size) if size == row.size),
-    })
+    let row = Row {
+        size: file.size,
+        etag: file.etag.to_owned(),
+        ..Row::directory(file.path.into_owned())
+    };
+    (row, change)
 }
 
-impl PresentFiles {
-    fn new(rows: SortedRows) -> Result<Self, SnapshotError> {
-        let mut files = Self {
-            rows,
-            next: None,
-            skipped: 0,
+impl Trial<'_> {
+    async fn examine(&self, row: Row, mut change: FileChange) -> Result<ChangedFile, UfsError> {
+        let mut loss = None;
+        // A new directory with the name of a file hides that from the listing.
+        let is_hidden = async || {
+            let latest = describe(self.store, &row.path).await.ok().flatten();
+            latest.is_some_and(|it| it.version == Some(row.version()))
         };
-        files.advance()?;
-        Ok(files)
-    }
-
-    /// Goes on to the next file, and returns the one before.
-    fn advance(&mut self) -> Result<Option<Row>, SnapshotError> {
-        let before = self.next.take();
-        while let Some(sorted) = self.rows.next_row()? {
-            if !sorted.row.is_directory() {
-                self.next = Some(sorted.row);
-                break;
+        if change == FileChange::Deleted && is_hidden().await {
+            change = FileChange::Unchanged;
+        }
+        if change == FileChange::Unchanged
+            && let Err(error) = self.read_byte(&row, &row.version()).await
+        {
+            match is_changed(&error) {
+                // That has happened since the listing.
+                true => change = FileChange::Replaced,
+                false => loss = Some(reason_of(error)?),
             }
         }
-        Ok(before)
-    }
-
-    /// Compares `row`, whose key is greater than those before, with its object.
-    fn compare(&mut self, row: &Row) -> Result<Option<FileChange>, SnapshotError> {
-        let object = loop {
-            match self.next.as_ref().map(|next| next.key().cmp(&row.key())) {
-                Some(Ordering::Less) => self.skipped += u64::from(self.advance()?.is_some()),
-                Some(Ordering::Equal) => break self.advance()?,
-                Some(Ordering::Greater) | None => break None,
-            }
-        };
-        Ok(match object {
-            None => Some(FileChange::Deleted),
-            Some(object) if object.etag != row.etag => Some(FileChange::Replaced),
-            Some(object) => (object.size != row.size).then_some(FileChange::WrongSize),
+        match change {
+            FileChange::Unchanged | FileChange::Added => {}
+            FileChange::WrongSize => loss = Some("the list gave it a wrong size".to_owned()),
+            FileChange::Replaced | FileChange::Deleted => loss = self.try_old(&row).await?,
+        }
+        Ok(ChangedFile {
+            path: row.path,
+            change,
+            loss,
         })
     }
 
-    /// Returns the number of all files that no row has asked for.
-    fn count_unasked(mut self) -> Result<u64, SnapshotError> {
-        while self.advance()?.is_some() {
-            self.skipped += 1;
+    /// Returns the reason why the old version of `row` cannot be read, if it cannot.
+    async fn try_old(&self, row: &Row) -> Result<Option<String>, UfsError> {
+        let old = match self.may_be_kept {
+            true => old_versions::find(self.store, &row.path, &row.version()).await?,
+            false => OldVersion::Lost,
+        };
+        match old {
+            // A listing also has archived versions, and those that the credentials may not read.
+            OldVersion::Kept(id, size) if size == row.size => self
+                .read_byte(row, &id)
+                .await
+                .err()
+                .map(reason_of)
+                .transpose(),
+            OldVersion::Kept(_, size) => Ok(Some(format!("its old version has {size} bytes"))),
+            lost => Ok(Some(lost.reason_of_loss().to_owned())),
         }
-        Ok(self.skipped)
+    }
+
+    async fn read_byte(&self, row: &Row, version: &FileVersion) -> Result<(), UfsError> {
+        let read = read_to_bytes(self.store, &row.path, version, 0..row.size.min(1));
+        read.await.map(drop)
+    }
+}
+
+/// Returns `error` as the reason for the loss of a file, unless the store may yet send that.
+fn reason_of(error: UfsError) -> Result<String, UfsError> {
+    match error.kind().is_transient() {
+        true => Err(error),
+        false => Ok(error.to_string()),
     }
 }

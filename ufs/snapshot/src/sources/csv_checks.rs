@@ -1,19 +1,22 @@
 //! Completes and checks the rows of a user's list by asking the store.
 
+use std::fs::File;
+use std::io::BufReader;
 use std::path::Path;
 
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use millpond_list::{ListError, ListReader, unpack};
+use millpond_proto::ErrorKind;
 use millpond_ufs::Ufs;
-use millpond_ufs::error::if_found;
-use millpond_ufs::object_call::{ObjectCall, ObjectInfo};
 
 use super::Collector;
-use super::csv_file::{CsvFile, ListedFile};
+use super::csv_file::{ListedFile, header_hint};
 use super::listing::no_etag;
 use crate::data_set::DataSet;
 use crate::error::SnapshotError;
 use crate::old_versions::{self, OldVersion};
+use crate::reader::describe;
 use crate::row::Row;
 use crate::sort::NumberedRow;
 
@@ -26,6 +29,34 @@ pub(super) const PARALLEL_CHECKS: usize = 64;
 /// The ETag that S3 gives to an empty object, unless it encrypts that with KMS.
 pub(super) const EMPTY_ETAG: &str = "d41d8cd98f00b204e9800998ecf8427e";
 
+/// Up to [`SAMPLE_LEN`] of the rows that are taken on trust.
+#[derive(Default)]
+pub(super) struct Sample {
+    chosen: Vec<ListedFile>,
+    offered: usize,
+}
+
+impl Sample {
+    /// Gives the row that `listed` returns the same chance as all before.
+    pub(super) fn offer(&mut self, listed: impl FnOnce() -> ListedFile) {
+        self.offered += 1;
+        if self.chosen.len() < SAMPLE_LEN {
+            self.chosen.push(listed());
+        } else if let Some(slot) = self.chosen.get_mut(rand::random_range(0..self.offered)) {
+            *slot = listed();
+        }
+    }
+
+    /// Fails unless `store` has all chosen files. Returns `true` if these are all that were offered.
+    pub(super) async fn check(mut self, store: &dyn Ufs) -> Result<bool, SnapshotError> {
+        self.chosen.sort_by_key(|listed| listed.line);
+        let checks = stream::iter(self.chosen).map(|listed| confirm(store, listed));
+        let checks = checks.buffered(PARALLEL_CHECKS);
+        checks.map_ok(drop).try_collect::<()>().await?;
+        Ok(self.offered <= SAMPLE_LEN)
+    }
+}
+
 /// Adds the files of the list at `path` to `rows`. Returns `true` if the store has confirmed all.
 pub(super) async fn read_checked(
     data_set: &DataSet,
@@ -33,34 +64,32 @@ pub(super) async fn read_checked(
     rows: &mut Collector<'_>,
 ) -> Result<bool, SnapshotError> {
     let wrong = |cause: String| SnapshotError::Input(format!("{}: {cause}", path.display()));
-    let check = async |listed: ListedFile| match confirm(&*data_set.store, listed).await {
-        Err(SnapshotError::Input(cause)) => Err(wrong(cause)),
-        checked => checked,
+    let unreadable = |error: ListError| wrong(error.to_string());
+    let name_list = |error| match error {
+        SnapshotError::Input(cause) => wrong(cause),
+        error => error,
     };
-    let mut file = CsvFile::open(path, data_set.uri()).map_err(wrong)?;
+    let store = &*data_set.store;
+    let check = async |listed: ListedFile| confirm(store, listed).await.map_err(name_list);
+    let text = File::open(path).and_then(|file| unpack(BufReader::new(file)));
+    let text = text.map_err(|error| wrong(error.to_string()))?;
+    let mut list = ListReader::new(text).map_err(unreadable)?;
+    let roots = data_set.roots();
     let mut checks = FuturesUnordered::new();
-    let mut sample = Vec::new();
-    let mut unchecked = 0;
-    while let Some(listed) = file.next_file().map_err(wrong)? {
+    let mut sample = Sample::default();
+    while let Some(row) = list.next_row().map_err(unreadable)? {
+        let listed = ListedFile::parse(&row, &roots).map_err(wrong)?;
         if listed.path.ends_with('/') {
             rows.push((Row::directory(listed.path), listed.line))
                 .await?;
         } else if let Some(row) = trusted_row(&listed) {
             rows.push((row, listed.line)).await?;
-            unchecked += 1;
-            match sample.len() < SAMPLE_LEN {
-                true => sample.push(listed),
-                false => {
-                    if let Some(slot) = sample.get_mut(rand::random_range(0..unchecked)) {
-                        *slot = listed;
-                    }
-                }
-            }
+            sample.offer(|| listed);
         } else {
             checks.push(Box::pin(check(listed)));
         }
         // Requests that wait behind many complete rows would run into their timeouts.
-        let is_due = |checks: usize| checks >= PARALLEL_CHECKS || unchecked % 10_000 == 9_999;
+        let is_due = |checks: usize| checks >= PARALLEL_CHECKS || sample.offered % 10_000 == 9_999;
         while is_due(checks.len())
             && let Some(row) = checks.try_next().await?
         {
@@ -70,17 +99,17 @@ pub(super) async fn read_checked(
     while let Some(row) = checks.try_next().await? {
         rows.push(row).await?;
     }
-    sample.sort_by_key(|listed| listed.line);
-    let sampled = stream::iter(sample).map(check).buffered(PARALLEL_CHECKS);
-    sampled.map_ok(drop).try_collect::<()>().await?;
-    Ok(unchecked <= SAMPLE_LEN)
+    if rows.rows == 0 {
+        return Err(wrong("it names no file".to_owned()));
+    }
+    sample.check(store).await.map_err(name_list)
 }
 
 /// Returns the row of `listed` if it is complete, and a read would notice if it were wrong.
 fn trusted_row(listed: &ListedFile) -> Option<Row> {
     let (size, etag) = (listed.size?, listed.etag.as_ref()?);
-    // An empty file is never read. Spaces around a path are mostly those of the columns.
-    let is_doubtful = (size == 0) != (etag == EMPTY_ETAG) || listed.path.trim() != listed.path;
+    // An empty file is never read.
+    let is_doubtful = (size == 0) != (etag == EMPTY_ETAG) || listed.tidy_path().is_some();
     (!is_doubtful).then(|| Row {
         path: listed.path.clone(),
         size,
@@ -91,21 +120,47 @@ fn trusted_row(listed: &ListedFile) -> Option<Row> {
 
 /// Returns the row of the object that `listed` describes, or an error if the store has none such.
 async fn confirm(store: &dyn Ufs, listed: ListedFile) -> Result<NumberedRow, SnapshotError> {
-    let (path, line) = (&listed.path, listed.line);
-    let wrong = |cause: String| SnapshotError::Input(format!("line {line}: {path:?} {cause}"));
-    let answer = if_found(store.object_call(path, &ObjectCall::Describe(None)).await)?;
-    let info = answer.map(ObjectInfo::try_from).transpose()?;
-    let to_row = |info: ObjectInfo| Row::of_file(path.clone(), &info.metadata);
-    let latest = info.map(|info| to_row(info).ok_or_else(|| no_etag(store, path)));
-    let missing = || wrong(format!("does not exist in {}", store.uri()));
-    let mut row = match (latest.transpose()?, listed.etag) {
+    let exact = confirm_at(store, &listed.path, &listed).await;
+    let is_absent = match &exact {
+        Ok(_) => false,
+        // Azure refuses a name with a backslash.
+        Err(SnapshotError::Store(error)) => error.kind() == ErrorKind::Invalid,
+        Err(_) => true,
+    };
+    match listed.tidy_path().filter(|_| is_absent) {
+        Some(tidy) => confirm_at(store, &tidy, &listed).await.or(exact),
+        None => exact,
+    }
+}
+
+/// Does the same for the object at exactly this `path`.
+async fn confirm_at(
+    store: &dyn Ufs,
+    path: &str,
+    listed: &ListedFile,
+) -> Result<NumberedRow, SnapshotError> {
+    let line = listed.line;
+    let wrong = |cause: String| match line {
+        0 => SnapshotError::Input(format!("{path:?} {cause}")),
+        _ => SnapshotError::Input(format!("line {line}: {path:?} {cause}")),
+    };
+    let to_row = |it| Row::of_file(path.to_owned(), &it).ok_or_else(|| no_etag(store, path));
+    let latest = describe(store, path).await?.map(to_row);
+    let missing = || {
+        wrong(format!(
+            "does not exist in {}{}",
+            store.uri(),
+            header_hint(path)
+        ))
+    };
+    let mut row = match (latest.transpose()?, listed.etag.clone()) {
         (Some(latest), None) => latest,
         (Some(latest), Some(etag)) if latest.etag == etag => latest,
         (None, None) => return Err(missing()),
         (latest, Some(etag)) => {
             let wanted = Row {
                 etag,
-                ..Row::directory(path.clone())
+                ..Row::directory(path.to_owned())
             };
             match (
                 old_versions::find(store, path, &wanted.version()).await?,

@@ -2,27 +2,33 @@
 //! (<https://docs.aws.amazon.com/AmazonS3/latest/userguide/storage-inventory-location.html>).
 
 use std::fs::File;
-use std::io::{BufReader, Seek as _, Write as _};
+use std::io::{BufReader, Read as _, Seek as _, Write as _};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
-use futures::TryStreamExt as _;
 use futures::future::try_join_all;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use md5::{Digest as _, Md5};
-use millpond_ufs::error::if_found;
+use millpond_list::unpack;
 use millpond_ufs::object_call::{ObjectCall, ObjectInfo};
 use millpond_ufs::ufs::ByteStream;
-use millpond_ufs::{Ufs, UfsUri};
+use millpond_ufs::{Ufs, UfsUri, read_to_bytes};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 
 use super::Collector;
-use super::csv_checks::{EMPTY_ETAG, PARALLEL_CHECKS};
-use super::csv_file::{decode, parse_time};
+use super::csv_checks::{EMPTY_ETAG, PARALLEL_CHECKS, Sample};
+use super::csv_file::{ListedFile, parse_time};
 use crate::data_set::DataSet;
 use crate::error::SnapshotError;
+use crate::reader::describe;
 use crate::row::{Row, bare_etag, hidden_name};
 
 /// Most bytes of a manifest. One takes about 250 for each of its files.
 const MAX_MANIFEST_LEN: usize = 64 << 20;
+
+/// Bytes that one request reads of an inventory.
+const PIECE_LEN: u64 = 8 << 20;
 
 /// The file `manifest.json`.
 #[derive(Debug, Deserialize)]
@@ -31,6 +37,8 @@ struct Manifest {
     source_bucket: String,
     /// An ARN that ends with the bucket's name.
     destination_bucket: String,
+    /// Unix time in milliseconds.
+    creation_timestamp: Option<String>,
     file_format: String,
     /// The names of the columns, separated by commas.
     file_schema: String,
@@ -54,23 +62,50 @@ struct Columns {
     is_delete_marker: Option<usize>,
 }
 
-/// Adds the objects of `data_set` to `rows`. `manifest` is a URI or a local path.
+/// The bucket with an inventory. S3 names its objects, also with two slashes in a row.
+struct Reports<'a> {
+    data_set: &'a DataSet,
+    bucket: &'a str,
+    /// The prefix that was last read, and its store.
+    opened: Option<(String, Arc<dyn Ufs>)>,
+}
+
+/// Adds the objects of `data_set` to `rows`, and returns the time at which the inventory was begun.
+/// `manifest` is a URI or a local path.
 pub(super) async fn read(
     data_set: &DataSet,
     manifest: &str,
     rows: &mut Collector<'_>,
-) -> Result<(), SnapshotError> {
+) -> Result<Option<SystemTime>, SnapshotError> {
     let parse_uri = |uri| UfsUri::parse(uri).map_err(|it| SnapshotError::Input(it.to_string()));
-    let uri = manifest.contains("://").then(|| parse_uri(manifest));
     let wrong = |cause: String| SnapshotError::Input(format!("{manifest}: {cause}"));
-    let uri = uri.transpose()?;
-    let text = match &uri {
-        Some(uri) => {
-            let bucket = data_set.open_bucket(uri.authority()).await?;
-            download_manifest(&*bucket, uri.root()).await?
+    let mut text = Vec::new();
+    let named_bucket = match manifest.split_once("://") {
+        Some((scheme, rest)) => {
+            let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
+            // The error does not repeat a URI that has credentials.
+            parse_uri(&manifest[..scheme.len() + "://".len() + bucket.len()])?;
+            let mut pieces = Reports::new(data_set, bucket).read(key).await?;
+            while text.len() <= MAX_MANIFEST_LEN
+                && let Some(piece) = pieces.try_next().await?
+            {
+                text.extend_from_slice(&piece);
+            }
+            Some(bucket)
         }
-        None => std::fs::read(manifest).map_err(|error| wrong(error.to_string()))?,
+        None => {
+            let file = File::open(manifest).map(|it| it.take(MAX_MANIFEST_LEN as u64 + 1));
+            let read = file.and_then(|mut it| it.read_to_end(&mut text));
+            read.map_err(|error| wrong(error.to_string()))?;
+            None
+        }
     };
+    if text.len() > MAX_MANIFEST_LEN {
+        return Err(wrong(format!(
+            "it has more than {} MiB, and so is not the manifest.json of an inventory",
+            MAX_MANIFEST_LEN >> 20
+        )));
+    }
     let text = millpond_proto::text::decode(&text).map_err(|error| wrong(error.to_string()))?;
     let parsed: Manifest = serde_json::from_str(&text).map_err(|error| {
         wrong(format!(
@@ -80,17 +115,17 @@ pub(super) async fn read(
     let source = parse_uri(data_set.uri())?;
     let columns = parsed.columns(source.authority()).map_err(wrong)?;
     let destination = parsed.destination_bucket.rsplit(':').next();
-    let bucket = uri.as_ref().map(UfsUri::authority).or(destination);
-    let bucket = data_set.open_bucket(bucket.unwrap_or_default()).await?;
+    let bucket = named_bucket.or(destination).unwrap_or_default();
+    let mut reports = Reports::new(data_set, bucket);
     let prefix = match source.root() {
         "" => String::new(),
         root => format!("{root}/"),
     };
     let mut doubtful = Vec::new();
+    let mut sample = Sample::default();
     for file in &parsed.files {
-        let wrong =
-            |cause| SnapshotError::Input(format!("{}: {cause}", bucket.object_uri(&file.key)));
-        let (local, md5) = download(&*bucket, &file.key).await?;
+        let wrong = |cause| SnapshotError::Input(format!("s3://{bucket}/{}: {cause}", file.key));
+        let (local, md5) = download(reports.read(&file.key).await?).await?;
         if !md5.eq_ignore_ascii_case(&file.md5) {
             return Err(wrong(format!(
                 "its MD5 is {md5}, but the manifest has {}",
@@ -100,7 +135,7 @@ pub(super) async fn read(
         let mut builder = csv::ReaderBuilder::new();
         let mut reader = builder
             .has_headers(false)
-            .from_reader(decode(BufReader::new(local))?);
+            .from_reader(unpack(BufReader::new(local))?);
         let mut record = csv::StringRecord::new();
         while reader
             .read_record(&mut record)
@@ -115,6 +150,15 @@ pub(super) async fn read(
                     if doubtful.len() == PARALLEL_CHECKS {
                         check_empty(&*data_set.store, std::mem::take(&mut doubtful)).await?;
                     }
+                    if !row.is_directory() && hidden_name(&row.path).is_none() {
+                        sample.offer(|| ListedFile {
+                            line: 0,
+                            path: row.path.clone(),
+                            size: Some(row.size),
+                            etag: Some(row.etag.clone()),
+                            mtime: None,
+                        });
+                    }
                     rows.push_key(row).await?;
                 }
                 Ok(None) => tokio::task::coop::consume_budget().await,
@@ -125,7 +169,15 @@ pub(super) async fn read(
             }
         }
     }
-    check_empty(&*data_set.store, doubtful).await
+    check_empty(&*data_set.store, doubtful).await?;
+    match sample.check(&*data_set.store).await {
+        Ok(_) => Ok(parsed.time()),
+        Err(SnapshotError::Input(cause)) => Err(wrong(format!(
+            "the bucket has changed since this inventory: {cause}; take a later one, or leave out \
+             --inventory"
+        ))),
+        Err(error) => Err(error),
+    }
 }
 
 /// Fails if the object of one of `rows` has the row's ETag, and is not empty.
@@ -134,10 +186,8 @@ async fn check_empty(store: &dyn Ufs, rows: Vec<Row>) -> Result<(), SnapshotErro
         if hidden_name(&row.path).is_some() {
             return Ok(());
         }
-        let call = ObjectCall::Describe(None);
-        let answer = if_found(store.object_call(&row.path, &call).await)?;
-        let info = answer.map(ObjectInfo::try_from).transpose()?;
-        match info.and_then(|info| Row::of_file(row.path, &info.metadata)) {
+        let found = describe(store, &row.path).await?;
+        match found.and_then(|metadata| Row::of_file(row.path, &metadata)) {
             Some(Row {
                 path, size, etag, ..
             }) if etag == row.etag && size > 0 => Err(SnapshotError::Input(format!(
@@ -150,6 +200,11 @@ async fn check_empty(store: &dyn Ufs, rows: Vec<Row>) -> Result<(), SnapshotErro
 }
 
 impl Manifest {
+    fn time(&self) -> Option<SystemTime> {
+        let since = Duration::from_millis(self.creation_timestamp.as_ref()?.parse().ok()?);
+        SystemTime::UNIX_EPOCH.checked_add(since)
+    }
+
     /// Returns the columns, if the inventory is of `bucket` and has all that a snapshot needs.
     fn columns(&self, bucket: &str) -> Result<Columns, String> {
         if self.source_bucket != bucket {
@@ -216,21 +271,8 @@ impl Columns {
     }
 }
 
-async fn download_manifest(bucket: &dyn Ufs, key: &str) -> Result<Vec<u8>, SnapshotError> {
-    let mut pieces = read_whole(bucket, key).await?;
-    let mut bytes = Vec::new();
-    // What is cut off here fails as JSON.
-    while let Some(piece) = pieces.try_next().await?
-        && bytes.len() < MAX_MANIFEST_LEN
-    {
-        bytes.extend_from_slice(&piece);
-    }
-    Ok(bytes)
-}
-
-/// Copies the object `key` to a file without a name. Returns that, and its MD5 in hexadecimal.
-async fn download(bucket: &dyn Ufs, key: &str) -> Result<(File, String), SnapshotError> {
-    let mut pieces = read_whole(bucket, key).await?;
+/// Copies `pieces` to a file without a name. Returns that, and its MD5 in hexadecimal.
+async fn download(mut pieces: ByteStream) -> Result<(File, String), SnapshotError> {
     let mut file = tempfile::tempfile()?;
     let mut md5 = Md5::new();
     while let Some(piece) = pieces.try_next().await? {
@@ -241,10 +283,35 @@ async fn download(bucket: &dyn Ufs, key: &str) -> Result<(File, String), Snapsho
     Ok((file, hex::encode(md5.finalize())))
 }
 
-async fn read_whole(bucket: &dyn Ufs, key: &str) -> Result<ByteStream, SnapshotError> {
-    let answer = bucket.object_call(key, &ObjectCall::Describe(None)).await?;
-    let metadata = ObjectInfo::try_from(answer)?.metadata;
-    let version = metadata.version;
-    let version = version.ok_or_else(|| super::listing::no_etag(bucket, key))?;
-    Ok(bucket.read(key, &version, 0..metadata.size).await?)
+impl<'a> Reports<'a> {
+    const fn new(data_set: &'a DataSet, bucket: &'a str) -> Self {
+        Self {
+            data_set,
+            bucket,
+            opened: None,
+        }
+    }
+
+    /// Returns the bytes of the object with exactly this `key`.
+    async fn read(&mut self, key: &str) -> Result<ByteStream, SnapshotError> {
+        let (prefix, name) = key.rsplit_once('/').unwrap_or(("", key));
+        let store = match self.opened.take() {
+            Some((known, store)) if known == prefix => store,
+            _ => self.data_set.open_other(self.bucket, prefix).await?,
+        };
+        self.opened = Some((prefix.to_owned(), Arc::clone(&store)));
+        let answer = store.object_call(name, &ObjectCall::Describe(None)).await?;
+        let metadata = ObjectInfo::try_from(answer)?.metadata;
+        let version = metadata.version;
+        let version = version.ok_or_else(|| super::listing::no_etag(&*store, name))?;
+        let (name, size) = (name.to_owned(), metadata.size);
+        let read = move |start: u64| {
+            let (store, name, version) = (Arc::clone(&store), name.clone(), version.clone());
+            let range = start..size.min(start + PIECE_LEN);
+            async move { read_to_bytes(&*store, &name, &version, range).await }
+        };
+        Ok(stream::iter((0..size).step_by(PIECE_LEN as usize))
+            .then(read)
+            .boxed())
+    }
 }

@@ -12,6 +12,7 @@ use millpond_ufs::{Ufs, UfsError, UfsOp};
 use moka::future::Cache;
 
 use crate::old_versions::{self, OldVersion};
+use crate::reader::hides_absence;
 
 /// Most bytes for the outcomes of searches for old versions. One takes about 400.
 const SEARCHES_CAPACITY: u64 = 16 << 20;
@@ -58,12 +59,13 @@ impl FileReader {
             _ => {
                 let chosen = OnceLock::new();
                 let remember = Box::new(|| chosen.get_or_init(choose).clone());
-                match self
-                    .read_latest(path, version, doubtful_size, remember)
-                    .await
-                {
-                    Err(error) if is_changed(&error) => {}
-                    read => return read,
+                let latest = self.read_latest(path, version, doubtful_size, remember);
+                let error = match latest.await {
+                    Ok(read) => return Ok(read),
+                    Err(error) => error,
+                };
+                if !is_changed(&error) && !hides_absence(&*self.store, path, &error).await {
+                    return Err(error);
                 }
                 let search = Box::pin(old_versions::find(&*self.store, path, version));
                 let old = Box::pin(self.searches.try_get_with(key.clone(), search)).await;
@@ -137,16 +139,13 @@ impl FileReader {
     /// Returns the error of a file for which the search has had this `outcome`.
     fn lost(&self, path: &str, outcome: &OldVersion) -> UfsError {
         let cause = "the object was replaced or deleted after the snapshot was made";
-        let hint = match outcome {
-            OldVersion::Hidden => "to find old versions, allow s3:ListBucketVersions",
-            _ => "the bucket does not keep its old version",
-        };
+        let hint = outcome.reason_of_loss();
         let uri = self.store.object_uri(path);
         UfsError::new(ErrorKind::Stale, UfsOp::Read, uri, cause).with_hint(hint)
     }
 }
 
 /// Reports whether a read has failed because its object was replaced or deleted.
-fn is_changed(error: &UfsError) -> bool {
+pub(crate) fn is_changed(error: &UfsError) -> bool {
     matches!(error.kind(), ErrorKind::Stale | ErrorKind::NotFound)
 }

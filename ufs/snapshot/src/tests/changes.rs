@@ -2,8 +2,75 @@
 
 use millpond_proto::ErrorKind;
 
+use millpond_s3_fixture::S3Op;
+
 use super::*;
-use crate::FileChange;
+use crate::{ChangedFile, Comparison, FileChange, Tried};
+
+async fn verify(data_set: &DataSet, tried: Tried) -> (Comparison, Vec<ChangedFile>) {
+    let mut files = Vec::new();
+    let report = |file| {
+        files.push(file);
+        Ok::<_, SnapshotError>(())
+    };
+    let progress = Progress::default();
+    let found = Box::pin(data_set.verify("v1", tried, &progress, report)).await;
+    (found.unwrap(), files)
+}
+
+#[tokio::test]
+async fn a_file_that_is_listed_but_cannot_be_read_is_lost() {
+    let lake = Lake::start().await;
+    lake.keep_versions();
+    for path in ["hidden", "replaced", "same"] {
+        lake.put(path, path);
+    }
+    lake.create("v1", RowSource::Listing).await.unwrap();
+    lake.put("replaced", "new");
+    lake.put("hidden/below", "");
+    // It keeps the snapshot in memory, so only the files are read again.
+    let data_set = lake.data_set().await;
+    let (found, _) = verify(&data_set, Tried::All).await;
+    assert_eq!((found.changed, found.lost, found.added), (1, 0, 1));
+
+    lake.s3.faults().set_code("InvalidObjectState");
+    lake.s3.faults().fail_next_of(S3Op::Get, 100, 403);
+    for (tried, expected) in [
+        (Tried::All, &["hidden", "replaced", "same"][..]),
+        (Tried::Changed, &["hidden", "replaced"]),
+    ] {
+        let (found, mut files) = verify(&data_set, tried).await;
+        files.retain(|it| {
+            it.loss
+                .as_ref()
+                .is_some_and(|it| it.contains("InvalidObjectState"))
+        });
+        assert_eq!(Vec::from_iter(files.iter().map(|it| &*it.path)), expected);
+        assert_eq!((found.changed, found.lost), (1, expected.len() as u64));
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_is_an_absence_only_if_a_listing_says_so() {
+    let lake = Lake::start().await;
+    lake.keep_versions();
+    lake.put("deleted", "old");
+    lake.put("present", "old");
+    lake.create("v1", RowSource::Listing).await.unwrap();
+    lake.delete("deleted");
+    let data_set = lake.data_set().await;
+    for (name, is_free) in [("v2", true), ("v1", false)] {
+        lake.s3.faults().fail_next_of(S3Op::Head, 1, 403);
+        assert_eq!(data_set.check_new_name(name).await.is_ok(), is_free);
+    }
+    let snapshot = lake.open("v1").await;
+    snapshot.stat("deleted").await.unwrap();
+    for (path, expected) in [("deleted", Ok("old")), ("present", Err(ErrorKind::Denied))] {
+        lake.s3.faults().fail_next_of(S3Op::Get, 1, 403);
+        let read = read(&*snapshot, path).await;
+        assert_eq!(read.as_deref().map_err(UfsError::kind), expected);
+    }
+}
 
 #[tokio::test]
 async fn changed_files_are_read_from_old_versions_or_are_stale() {
@@ -39,22 +106,18 @@ async fn changed_files_are_read_from_old_versions_or_are_stale() {
         );
         assert_eq!(walk(&*snapshot).await.unwrap().len(), 5);
 
-        let mut changes = Vec::new();
-        let report = |file: crate::ChangedFile| {
-            changes.push((file.path, file.change, file.is_readable));
-            Ok::<_, SnapshotError>(())
-        };
-        let (data_set, progress) = (lake.data_set().await, Progress::default());
-        let found = Box::pin(data_set.verify("v1", &progress, report))
-            .await
-            .unwrap();
+        let (found, files) = verify(&lake.data_set().await, Tried::All).await;
+        let changes = files
+            .into_iter()
+            .map(|it| (it.path, it.change, it.loss.is_none()));
         assert_eq!(
             (found.changed, found.lost == 0, found.added),
             (2, keeps_versions, 1)
         );
         let deleted = ("d/deleted".into(), FileChange::Deleted, keeps_versions);
         let replaced = ("d/replaced".into(), FileChange::Replaced, keeps_versions);
-        assert_eq!(changes, [deleted, replaced]);
+        let added = ("d/added".into(), FileChange::Added, true);
+        assert_eq!(Vec::from_iter(changes), [added, deleted, replaced]);
     }
 }
 
@@ -94,9 +157,9 @@ async fn a_failed_create_leaves_no_snapshot() {
             usize::from(created.is_ok()),
             "request {failing}"
         );
-        // Without an answer about versions, the first attempt succeeds.
+        // It also succeeds without an answer about versions, and with a listing in place of a HEAD.
         match created {
-            Ok(_) if failing > 1 => break,
+            Ok(_) if failing > 3 => break,
             Ok(_) => lake.data_set().await.remove("v1").await.unwrap(),
             Err(_) => {}
         }

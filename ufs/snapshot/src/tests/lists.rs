@@ -41,6 +41,9 @@ async fn a_list_works_as_people_save_it() {
         ),
         format!("\"d/b, c.txt\",\"\"\"{B}\"\"\",2\na.txt,{A},1\n"),
         "path\na.txt\n\n\"d/b, c.txt\"".to_owned(),
+        "# chosen\n./a.txt\nd/b, c.txt".to_owned(),
+        "path;size\na.txt ;1\n.\\d\\b, c.txt;2".to_owned(),
+        format!("path;size;etag\na.txt;1;{A}\nd\\b, c.txt;2;{B}"),
         "path;note\na.txt;\"one \"\"line\"\"\"\nd/b, c.txt;\"Hi\" at 12\"".to_owned(),
     ];
     let units = std::iter::once(0xfeff).chain(plain.encode_utf16());
@@ -61,14 +64,31 @@ async fn a_list_works_as_people_save_it() {
 }
 
 #[tokio::test]
+async fn a_backslash_is_part_of_a_name_that_exists() {
+    let lake = lake_with_files().await;
+    lake.put("d\\b, c.txt", "exact");
+    lake.create_from_csv("v1", "d\\b, c.txt").await.unwrap();
+    let expected = BTreeMap::from([("d\\b, c.txt".to_owned(), Some(5))]);
+    assert_eq!(walk(&*lake.open("v1").await).await.unwrap(), expected);
+}
+
+#[tokio::test]
+async fn an_endless_manifest_is_refused() {
+    let source = RowSource::Inventory("/dev/zero".into());
+    let error = Lake::start().await.create("v1", source).await.unwrap_err();
+    assert!(error.to_string().contains("more than 64 MiB"), "{error}");
+}
+
+#[tokio::test]
 async fn a_wrong_list_is_refused_with_its_cause() {
     let lake = lake_with_files().await;
     let rows = |rows: &str| format!("path,size,etag\n{rows}\n");
     for (text, cause) in [
-        (String::new(), "it is empty"),
-        (rows(""), "found no file"),
-        ("name,size\na.txt,1".into(), "no column `path`"),
-        ("path,size\na.txt,1".into(), "no column `etag`"),
+        (String::new(), "it names no file"),
+        (rows(""), "it names no file"),
+        ("name,size\na.txt,1".into(), "has the column `path`"),
+        ("path,size\na.txt,2".into(), "and not the size 2"),
+        (format!("{}a", "d/".repeat(2000)), "or 512 levels"),
         ("path,path\na.txt,b".into(), "several columns"),
         (
             "path\tnote\na.txt\t\"Keep\nunlisted\tb\n".into(),
@@ -89,7 +109,7 @@ async fn a_wrong_list_is_refused_with_its_cause() {
         ),
         (
             "a.txt\npath\nunlisted".into(),
-            "its first line has no column `path`",
+            "line 2: \"path\" does not exist",
         ),
         (
             rows("a.txt\n\nunlisted\n./a.txt"),
@@ -175,15 +195,16 @@ async fn an_inventory_gives_the_current_objects_of_the_prefix() {
          \"lake\",\"train2/a.txt\",\"1\",\"true\",\"false\",\"1\",\"{time}\",\"{A}\"\n"
     ));
     let md5 = hex::encode(Md5::digest(&data));
-    lake.s3.put("reports", "data/1.csv.gz", data);
+    lake.s3.put("reports", "daily//data/1.csv.gz", data);
     let manifest = format!(
         r#"{{"sourceBucket": "lake", "destinationBucket": "arn:aws:s3:::reports", "fileFormat": "CSV",
+        "creationTimestamp": "86400000",
         "fileSchema": "Bucket, Key, VersionId, IsLatest, IsDeleteMarker, Size, LastModifiedDate, ETag",
-        "files": [{{"key": "data/1.csv.gz", "size": 1, "MD5checksum": "{md5}"}}]}}"#
+        "files": [{{"key": "daily//data/1.csv.gz", "size": 1, "MD5checksum": "{md5}"}}]}}"#
     );
     let create = async |manifest: String| {
-        lake.s3.put("reports", "day/manifest.json", manifest);
-        let source = RowSource::Inventory("s3://reports/day/manifest.json".into());
+        lake.s3.put("reports", "daily//day/manifest.json", manifest);
+        let source = RowSource::Inventory("s3://reports/daily//day/manifest.json".into());
         lake.create("v1", source).await
     };
     for (right, wrong, cause) in [
@@ -197,12 +218,19 @@ async fn an_inventory_gives_the_current_objects_of_the_prefix() {
     }
     let empty = gzip(&format!("lake,train/a.txt,1,true,false,0,{time},{A}\n"));
     let of_empty = manifest.replace(&md5, &hex::encode(Md5::digest(&empty)));
-    lake.s3.put("reports", "data/2.csv.gz", empty);
-    let error = create(of_empty.replace("data/1", "data/2"))
+    lake.s3.put("reports", "daily//data/2.csv.gz", empty);
+    let error = create(of_empty.replace("daily//data/1", "daily//data/2"))
         .await
         .unwrap_err();
     assert!(error.to_string().contains("not the size 0"), "{error}");
-    assert_eq!(create(manifest).await.unwrap().info.files, 1);
+    lake.delete("d/b, c.txt");
+    let error = create(manifest.clone()).await.unwrap_err();
+    assert!(error.to_string().contains("has changed since"), "{error}");
+    lake.put("d/b, c.txt", "bb");
+    let created = create(manifest).await.unwrap();
+    let time = created.inventory_time.map(humantime::format_rfc3339);
+    assert_eq!(time.unwrap().to_string(), "1970-01-02T00:00:00Z");
+    assert_eq!(created.info.files, 1);
     assert_eq!(
         read(&*lake.open("v1").await, "d/b, c.txt").await.unwrap(),
         "bb"
