@@ -38,7 +38,7 @@ const fn speeds(title: &'static str, cases: &'static str) -> Panel {
 
 const PEERS: [(&str, &str); 2] = [("JuiceFS", "/juicefs"), ("rclone", "/rclone")];
 
-const SECTIONS: [Section; 3] = [
+const SECTIONS: [Section; 4] = [
     Section {
         heading: "Eight hosts load one model at once, from a store that sends 1 Gbit/s in all. Less is better",
         bars: &[("Millpond, empty nodes", ""), PEERS[0], PEERS[1]],
@@ -58,12 +58,20 @@ const SECTIONS: [Section; 3] = [
         ],
     },
     Section {
-        heading: "Warm, in MB/s: over TLS from another host, which has a cache node, or nginx for the others. MTU 1500",
+        heading: "Warm, in MB/s: encrypted, from another host, which has a cache node, or nginx for the others. MTU 1500",
         bars: &[("Millpond", ""), PEERS[0], PEERS[1]],
         panels: &[
             speeds("Long reads by four dd", "mtu-1500*/4"),
             speeds("Shuffled dataset of 112 KiB files", "loaders/data-set*"),
             speeds("A model, as safetensors loads it", "loaders/model*"),
+        ],
+    },
+    Section {
+        heading: "Warm, in MB/s: the same long reads with O_DIRECT, so that no product pays for the page cache",
+        bars: &[("Millpond", ""), PEERS[0], PEERS[1]],
+        panels: &[
+            speeds("Through a mount in use", "mtu-1500*/direct-4"),
+            speeds("Through a new mount", "loaders/direct*"),
         ],
     },
     Section {

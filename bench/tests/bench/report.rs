@@ -203,6 +203,12 @@ fn a_chart_shows_each_product_or_names_the_case_that_is_missing() {
         ("loaders/model", 0.51),
         ("loaders/model/juicefs", 0.52),
         ("loaders/model/rclone", 0.53),
+        ("mtu-1500/default/direct-4", 0.91),
+        ("mtu-1500/juicefs/direct-4", 0.92),
+        ("mtu-1500/rclone/direct-4", 0.93),
+        ("loaders/direct", 0.41),
+        ("loaders/direct/juicefs", 0.42),
+        ("loaders/direct/rclone", 0.43),
         ("cold/long-reads/mount-alone", 0.3),
         ("cold/long-reads", 0.31),
         ("cold/long-reads/juicefs", 0.32),
@@ -261,12 +267,14 @@ fn a_chart_shows_each_product_or_names_the_case_that_is_missing() {
         .split("</text>")
         .filter_map(|it| it.rsplit('>').next());
     let labels: Vec<u32> = texts.filter_map(|text| text.parse().ok()).collect();
-    let panels: [&[u32]; 8] = [
+    let panels: [&[u32]; 10] = [
         &[125, 250, 500],
         &[125, 250, 500],
         &[800, 400, 200],
         &[110, 120, 130],
         &[510, 520, 530],
+        &[910, 920, 930],
+        &[410, 420, 430],
         &[300, 310, 320, 330, 340],
         &[600, 610, 620, 630, 640],
         &[700, 710, 720, 730, 740],
@@ -277,7 +285,7 @@ fn a_chart_shows_each_product_or_names_the_case_that_is_missing() {
     let widths: Vec<f64> = widths.collect();
     assert!((widths[2] / widths[0] - 4.0).abs() < 0.05, "{widths:?}");
 
-    let error = draw(&cases[..23]).unwrap_err().to_string();
+    let error = draw(&cases[..cases.len() - 1]).unwrap_err().to_string();
     assert!(error.contains("cold/model/gets"), "{error}");
     assert_eq!(fs::read_to_string(&image).unwrap(), chart);
 }
