@@ -18,6 +18,8 @@ pub(crate) struct OtherPaths {
     mounts: MountTable,
     /// By the repository on the hub, or else by the URI of the pinned file or directory.
     pins: HashMap<String, Vec<PinInMount>>,
+    /// A pin in each snapshot, by the URI of the object that lists the snapshot's files.
+    lists: HashMap<String, String>,
 }
 
 /// The part of a pin that lies in one mount.
@@ -40,10 +42,14 @@ pub(crate) struct PinnedPath<'a> {
 impl OtherPaths {
     pub(crate) fn new<'a>(mounts: &MountTable, pins: impl Iterator<Item = &'a str>) -> Self {
         let mut by_place: HashMap<_, Vec<_>> = HashMap::new();
+        let mut lists = HashMap::new();
         for pin in pins {
             let around = mounts.resolve(pin).filter(|(_, below)| !below.is_empty());
             let inside = mounts.iter().filter(|it| is_within(it.path.as_str(), pin));
             for (mount, below) in inside.map(|it| (it, "")).chain(around) {
+                if let Ok(list) = millpond_snapshot::object_uri(&mount.ufs, &mount.options) {
+                    lists.insert(list, pin.to_owned());
+                }
                 let revision = in_revision(mount, below);
                 let place = (revision.as_ref())
                     .map_or_else(|| uri_of(mount, below), RevisionPath::repository);
@@ -58,6 +64,7 @@ impl OtherPaths {
         Self {
             mounts: mounts.clone(),
             pins: by_place,
+            lists,
         }
     }
 
@@ -73,6 +80,7 @@ impl OtherPaths {
         Self {
             mounts: self.mounts.clone(),
             pins,
+            lists: HashMap::new(),
         }
     }
 
@@ -123,6 +131,14 @@ impl OtherPaths {
     pub(crate) fn of_path(&self, path: &str) -> Vec<PinnedPath<'_>> {
         let found = self.mounts.resolve(path);
         found.map_or_else(Vec::new, |(mount, below)| self.of(mount, below))
+    }
+
+    /// Returns a pin in the snapshot whose own object is at `path`. Its files cannot be found
+    /// without that object.
+    pub(crate) fn pin_of_list(&self, path: &str) -> Option<&str> {
+        let resolved = (!self.lists.is_empty()).then(|| self.mounts.resolve(path));
+        let (mount, below) = resolved.flatten()?;
+        self.lists.get(&uri_of(mount, below)).map(String::as_str)
     }
 
     /// Reports whether no other mount hides `path`.

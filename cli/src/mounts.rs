@@ -11,7 +11,7 @@ use clap::Subcommand;
 use comfy_table::Table;
 use millpond_net::control::{ControlClient, ControlConfig, MountChecks, MountResult};
 use millpond_process::UsageError;
-use millpond_proto::snapshot_mount::SNAPSHOT_OF_OPTION;
+use millpond_proto::snapshot_mount::{SNAPSHOT_OF_OPTION, is_inherited};
 use millpond_proto::{ErrorKind, Finding, MetadataOptions, Mount, MountPath, MountTable, NodeId};
 use millpond_snapshot::SNAPSHOT_OPTION;
 use millpond_stack::Role;
@@ -235,8 +235,9 @@ async fn list(output: PrintArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
 
 /// Prints one entry with its options.
 async fn show(args: OneEntryArgs, cluster: &ClusterArgs) -> anyhow::Result<()> {
-    let mount = find_entry(&parse_mount_path(&args.path)?, cluster).await?;
-    let row = MountRow::new(&mount);
+    let path = parse_mount_path(&args.path)?;
+    let status = status::status_with_leader(&cluster.control()?).await?;
+    let row = MountRow::new(find_entry(&path, &status.view.mounts)?);
     if args.output.is_json() {
         return output::json(&row);
     }
@@ -264,8 +265,10 @@ async fn update(args: MountsUpdateArgs, cluster: &ClusterArgs) -> anyhow::Result
         return Err(UsageError(format!("option {both} is both set and unset")).into());
     }
     // The trial needs all options of the store, not only the changed ones.
-    let before = find_entry(&path, cluster).await?;
-    let mut options = before.options;
+    let control = cluster.control()?;
+    let status = status::status_with_leader(&control).await?;
+    let before = find_entry(&path, &status.view.mounts)?;
+    let mut options = before.options.clone();
     for key in &args.unset {
         if options.remove(key).is_none() {
             let known = join_names(options.keys().map(String::as_str));
@@ -273,7 +276,7 @@ async fn update(args: MountsUpdateArgs, cluster: &ClusterArgs) -> anyhow::Result
         }
     }
     options.extend(set.clone());
-    let control = cluster.control()?;
+    check_snapshots(&path, &options, &status.view.mounts)?;
     let control = args.trial.prepare(&control, &before.ufs, &options).await?;
     let care = args.trial.requested();
     let mounted = control.update_mount(&path, set, args.unset, care).await?;
@@ -281,6 +284,25 @@ async fn update(args: MountsUpdateArgs, cluster: &ClusterArgs) -> anyhow::Result
         wait_for_mark(&control, &mounted.mount).await;
     }
     print_entry(args.output, args.trial.result_word("updated"), &mounted)
+}
+
+/// Checks that the snapshots in `table` still open once their `base` has these `options`.
+fn check_snapshots(
+    base: &MountPath,
+    options: &BTreeMap<String, String>,
+    table: &MountTable,
+) -> anyhow::Result<()> {
+    let mut inherited = options.clone();
+    inherited.retain(|key, _| is_inherited(key));
+    for snapshot in table.snapshots_of(base) {
+        millpond_snapshot::object_uri(&snapshot.ufs, &inherited).with_context(|| {
+            let path = &snapshot.path;
+            format!(
+                "nothing was changed, because the snapshot at {path} takes the options of {base}"
+            )
+        })?;
+    }
+    Ok(())
 }
 
 /// Removes an entry.
@@ -346,11 +368,9 @@ fn parse_mount_path(text: &str) -> Result<MountPath, UsageError> {
 ///
 /// # Errors
 /// If there is none. The error lists the paths that exist.
-async fn find_entry(path: &MountPath, cluster: &ClusterArgs) -> anyhow::Result<Mount> {
-    let status = status::status_with_leader(&cluster.control()?).await?;
-    let mounts = &status.view.mounts;
+fn find_entry<'a>(path: &MountPath, mounts: &'a MountTable) -> anyhow::Result<&'a Mount> {
     if let Some(mount) = mounts.at(path) {
-        return Ok(mount.clone());
+        return Ok(mount);
     }
     let known = join_names(mounts.iter().map(|m| m.path.as_str()));
     anyhow::bail!("no mount at {path}; mounted paths: {known}")

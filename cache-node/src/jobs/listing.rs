@@ -179,6 +179,9 @@ impl JobRun {
         path: &str,
         attr: &Attr,
     ) -> Result<Option<&'a str>, ClientError> {
+        if let Some(pin) = other_paths.pin_of_list(path) {
+            return Ok(Some(pin));
+        }
         let mut failure = None;
         for other in other_paths.of_path(path) {
             let path = other.mount.path.join(&other.below);

@@ -8,7 +8,7 @@ use millpond_net::control::{ControlClient, MountChecks};
 use millpond_process::UsageError;
 use millpond_proto::{Mount, MountPath, MountTable};
 
-use super::{StoreTrialArgs, table_file, whole_table};
+use super::{StoreTrialArgs, check_snapshots, table_file, whole_table};
 use crate::backup::read_input;
 use crate::connect::ClusterArgs;
 use crate::output::{self, PrintArgs};
@@ -64,6 +64,12 @@ pub(super) async fn run(args: MountsApplyArgs, cluster: &ClusterArgs) -> anyhow:
     .map_err(|error| UsageError(format!("{}: {error:#}", args.file.display())))?;
     let wanted = with_snapshot_ids(&wanted).await?;
     let changes = plan(&present, &wanted, args.prune)?;
+    let staying = if args.prune { &wanted } else { &present };
+    for change in &changes {
+        if let Change::Update { to, .. } = change {
+            check_snapshots(&to.path, &to.options, staying)?;
+        }
+    }
     let trial = StoreTrialArgs {
         no_check: args.no_check,
         dry_run: true,

@@ -114,6 +114,19 @@ fn a_pin_covers_the_files_that_another_mount_reads_and_frees() {
 }
 
 #[test]
+fn a_free_of_the_live_mount_spares_the_list_of_a_pinned_snapshot() {
+    let lake = start(1);
+    add_snapshot(&lake, "v1");
+    on_store(&lake, &["snapshot", "create", "s3://lake/set", "v2"]);
+    lake.run(&["load", "/v1", "--pin", "--wait"]);
+    let freed = lake.json(&["free", "/data/set"]);
+    assert_eq!(freed["progress"]["done_files"], 1, "only v2: {freed}");
+    assert_eq!(freed["progress"]["changed_bytes"], 0, "{freed}");
+    lake.store.faults().fail_all(500);
+    assert_eq!(lake.read("/v1/00000").len() as u64, SIZE);
+}
+
+#[test]
 fn a_node_that_has_missed_the_end_of_a_snapshot_keeps_the_pins_of_the_live_mount() {
     let mut lake = start(1);
     add_snapshot(&lake, "v1");

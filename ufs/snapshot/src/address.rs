@@ -152,6 +152,16 @@ pub fn expand_option(
     Ok(uri)
 }
 
+/// Returns the URI of the object that lists the files of the snapshot `uri`, without a request.
+///
+/// # Errors
+/// `Invalid` if `uri` names no snapshot, or one of the `options` does not work with snapshots.
+pub fn object_uri(uri: &str, options: &BTreeMap<String, String>) -> Result<String, UfsError> {
+    let (location, name) = Location::of_snapshot(uri, options)?;
+    let place = location.place.unwrap_or(location.source);
+    Ok(format!("{}/{}", place.trim_end_matches('/'), name.object()))
+}
+
 /// Returns the canonical form of `uri`, if its store gives each object an ETag.
 fn bucket_uri(uri: &str) -> Result<String, UfsError> {
     const BUCKETS: [Scheme; 4] = [Scheme::S3, Scheme::Gcs, Scheme::Azure, Scheme::Memory];

@@ -39,7 +39,7 @@ mod subdirectory;
 mod tests;
 mod verify;
 
-pub use self::address::{SNAPSHOT_OPTION, expand_option};
+pub use self::address::{SNAPSHOT_OPTION, expand_option, object_uri};
 pub use self::data_set::{Created, DataSet, Progress, SnapshotInfo, Stage};
 pub use self::diff::Difference;
 pub use self::error::SnapshotError;

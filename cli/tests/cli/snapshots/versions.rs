@@ -286,6 +286,31 @@ fn the_snapshots_of_a_team_share_the_quota_of_its_mount() {
 }
 
 #[test]
+fn a_base_gets_no_option_that_would_break_its_snapshots() {
+    let lake = start(1, &["compression=zstd"]);
+    let team = Token::new(&lake, "team", &["--role=team", "--mount=/team"]);
+    let file = lake.path("mounts").display().to_string();
+    fs::write(&file, lake.run(&["mounts", "export"])).unwrap();
+    lake.run(&["mounts", "update", "/team/train", "--unset=compression"]);
+    publish(&lake, &team, "v1");
+    let update = [
+        "mounts",
+        "update",
+        "/team/train",
+        "--option=compression=zstd",
+    ];
+    for args in [&update[..], &["mounts", "apply", &file]] {
+        let error = lake.refused(args);
+        assert!(
+            error.contains("/team/v1") && error.contains("the option compression"),
+            "{error}"
+        );
+    }
+    assert_eq!(lake.run(&team.on(&["fs", "cat", "/team/v1/same"])), "one");
+    lake.run(&["mounts", "apply", &file, "--prune"]);
+}
+
+#[test]
 fn a_snapshot_follows_its_base_also_through_a_file_of_mounts() {
     let lake = start(1, &[]);
     let team = Token::new(&lake, "team", &["--role=team", "--mount=/team"]);

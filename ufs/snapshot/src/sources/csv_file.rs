@@ -33,10 +33,11 @@ impl ListedFile {
         parse().map_err(|cause: String| format!("line {}: {cause}", row.line))
     }
 
-    /// Returns its path without the blanks and backslashes that spreadsheets and Windows add, if
-    /// that is another valid one. Only the store can tell which of the two is meant.
+    /// Returns its path without the blanks, empty cells and backslashes that spreadsheets and
+    /// Windows add, if that is another valid one. Only the store can tell which of the two is meant.
     pub(super) fn tidy_path(&self) -> Option<String> {
-        let bare = self.path.trim();
+        let is_padding = |c: char| c.is_whitespace() || c == ',' || c == ';';
+        let bare = self.path.trim_start().trim_end_matches(is_padding);
         if bare.len() == self.path.len() && !bare.contains('\\') {
             return None;
         }

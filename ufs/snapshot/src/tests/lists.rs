@@ -42,6 +42,7 @@ async fn a_list_works_as_people_save_it() {
         format!("\"d/b, c.txt\",\"\"\"{B}\"\"\",2\na.txt,{A},1\n"),
         "path\na.txt\n\n\"d/b, c.txt\"".to_owned(),
         "# chosen\n./a.txt\nd/b, c.txt".to_owned(),
+        "a.txt,,\nd/b, c.txt; ;".to_owned(),
         "path;size\na.txt ;1\n.\\d\\b, c.txt;2".to_owned(),
         format!("path;size;etag\na.txt;1;{A}\nd\\b, c.txt;2;{B}"),
         "path;note\na.txt;\"one \"\"line\"\"\"\nd/b, c.txt;\"Hi\" at 12\"".to_owned(),
