@@ -127,7 +127,9 @@ impl Peek for PeerBlocks {
                 return Err(ErrorKind::Internal);
             }
             let data = response.read_data().await.map_err(|error| error.kind())?;
-            Block::verified(data.bytes, data.checksums).ok_or(ErrorKind::Internal)
+            // Sealed pages come without checksums.
+            let block = Block::verified(data.bytes.clone(), data.checksums);
+            Ok(block.unwrap_or_else(|| Block::new(data.bytes)))
         };
         let block = self
             .wait_for(&peer, job.block, deadline.into(), block)

@@ -15,12 +15,13 @@ use crate::stream::{ReceiveError, ReceiveHalf};
 // Each call locks the connection, and the caller reads the clock for it.
 const CHUNKS_AT_ONCE: usize = 32;
 
-/// Bytes of a block whose checksums were verified.
+/// Bytes of a block that were verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifiedData {
     /// The requested range, in one buffer of exactly its length.
     pub bytes: Bytes,
     /// One CRC32C per page piece of the range, see [`pieces`](millpond_proto::checksum::pieces).
+    /// Empty for bytes that were sealed, or were read from a file on this host.
     pub checksums: Vec<u32>,
 }
 
@@ -150,19 +151,20 @@ impl<P: Iterator<Item = PagePiece>> BlockAssembly<P> {
         Ok(())
     }
 
-    /// Computes the checksum of every piece whose data are complete, and opens it first if it is sealed.
+    /// Opens every piece whose data are complete if it is sealed, and computes its checksum otherwise.
     // While the data are still in the CPU's cache.
     fn sum_complete_pieces(&mut self) {
         let have = self.data.len();
         while let Some(piece) = self.todo.next_if(|p| (p.start + p.len) as usize <= have) {
             let start = piece.start as usize;
             let bytes = &mut self.data[start..start + piece.len as usize];
-            if let Some(seal) = &self.seal
-                && let Err(page) = seal.open(piece.page, bytes)
-            {
-                self.refused_page.get_or_insert(page);
+            match &self.seal {
+                Some(seal) => {
+                    let opened = seal.open(piece.page, bytes);
+                    self.refused_page = self.refused_page.or_else(|| opened.err());
+                }
+                None => self.computed.push(crc32c(bytes)),
             }
-            self.computed.push(crc32c(bytes));
         }
     }
 
@@ -174,10 +176,7 @@ impl<P: Iterator<Item = PagePiece>> BlockAssembly<P> {
         if let Some(page) = self.refused_page {
             return Err(AssemblyError::Corrupt(page));
         }
-        let checksums = match self.seal {
-            Some(_) => self.computed.clone(),
-            None => decode_checksums(&self.trailer),
-        };
+        let checksums = decode_checksums(&self.trailer);
         self.verify(checksums)
     }
 

@@ -308,7 +308,7 @@ impl PeerState {
             },
             epoch,
             data_len: request.len,
-            trailer_len: data.checksums.len() as u32 * 4,
+            trailer_len: 0,
         };
         let body = ResponseBody::Complete(data);
         Response::new(head, request, Arc::clone(self), body)

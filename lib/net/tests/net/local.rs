@@ -175,9 +175,7 @@ impl LocalNode {
     /// Reads a range and checks its content.
     async fn read(&self, offset: u32, len: u32) {
         let data = self.try_read(offset, len).await.unwrap();
-        let (bytes, checksums) = range(offset, len);
-        assert!(data.bytes == bytes, "{offset}+{len}");
-        assert_eq!(data.checksums, checksums);
+        assert!(data.bytes == range(offset, len).0, "{offset}+{len}");
     }
 
     /// Reads until data arrive by this transport.

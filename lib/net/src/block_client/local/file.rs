@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Instant as StdInstant;
 
 use millpond_proto::Epoch;
-use millpond_proto::checksum::{PAGE_SIZE, PagePiece, crc32c, piece_count, pieces};
+use millpond_proto::checksum::{PAGE_SIZE, PagePiece, crc32c, pieces};
 use millpond_proto::wire::frame::Tier;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
@@ -121,7 +121,7 @@ impl BlockFile {
     pub(super) fn copy_cached(&self, offset: u32, out: &mut [u8]) -> Result<(), ReadFailure> {
         // SAFETY: both types have the same layout, and `fill` writes only initialised bytes.
         let out = unsafe { &mut *(std::ptr::from_mut(out) as *mut [MaybeUninit<u8>]) };
-        self.fill(offset, out, ReadMode::NoWait, None)
+        self.fill(offset, out, ReadMode::NoWait)
     }
 
     /// Returns the smallest range of whole pages that contains `range`.
@@ -143,33 +143,28 @@ impl BlockFile {
     /// Reads and verifies a range on this thread.
     fn read(&self, offset: u32, len: u32, mode: ReadMode) -> Result<VerifiedData, ReadFailure> {
         let mut out = Vec::with_capacity(len as usize);
-        let mut sums = Vec::with_capacity(piece_count(offset, len) as usize);
         let room = &mut out.spare_capacity_mut()[..len as usize];
-        self.fill(offset, room, mode, Some(&mut sums))?;
+        self.fill(offset, room, mode)?;
         // SAFETY: `fill` succeeded, so it has written all of these bytes.
         unsafe { out.set_len(len as usize) };
         Ok(VerifiedData {
             bytes: out.into(),
-            checksums: sums,
+            checksums: Vec::new(),
         })
     }
 
-    /// Fills `out` with the verified bytes at `offset`. Appends the checksum of each page piece to `sums`.
+    /// Fills `out` with the verified bytes at `offset`.
     fn fill(
         &self,
         offset: u32,
         out: &mut [MaybeUninit<u8>],
         mode: ReadMode,
-        mut sums: Option<&mut Vec<u32>>,
     ) -> Result<(), ReadFailure> {
         let mut todo = pieces(offset, out.len() as u32).peekable();
         while let Some(piece) = todo.next() {
             let out = &mut out[piece.start as usize..];
             if !self.is_whole(&piece) {
-                let part = self.read_part(&piece, offset, mode, out)?;
-                if let Some(sums) = &mut sums {
-                    sums.push(crc32c(part));
-                }
+                self.read_part(&piece, offset, mode, out)?;
                 continue;
             }
             let (mut bytes, mut count) = (piece.len as usize, 1);
@@ -183,25 +178,19 @@ impl BlockFile {
             let pages = read_exact_at(&self.file, at, mode, &mut out[..bytes])?;
             for (page, data) in (piece.page..).zip(pages.chunks_mut(PAGE_SIZE as usize)) {
                 self.verify(page, data)?;
-                if let Some(sums) = &mut sums {
-                    sums.push(match &self.checks {
-                        PageChecks::Checksums(all) => all[page as usize],
-                        PageChecks::Sealed(_) => crc32c(data),
-                    });
-                }
             }
         }
         Ok(())
     }
 
-    /// Reads and verifies the whole page that `piece` belongs to. Copies the piece to the start of `out`, and returns it.
-    fn read_part<'a>(
+    /// Reads and verifies the whole page that `piece` belongs to. Copies the piece to the start of `out`.
+    fn read_part(
         &self,
         piece: &PagePiece,
         offset: u32,
         mode: ReadMode,
-        out: &'a mut [MaybeUninit<u8>],
-    ) -> Result<&'a [u8], ReadFailure> {
+        out: &mut [MaybeUninit<u8>],
+    ) -> Result<(), ReadFailure> {
         // The whole page is needed to verify a part of it. A buffer for each thread saves an allocation for each such
         // read.
         thread_local! {
@@ -213,7 +202,8 @@ impl BlockFile {
             self.verify(piece.page, page)?;
             let from = ((offset + piece.start) % PAGE_SIZE) as usize;
             let part = &page[from..from + piece.len as usize];
-            Ok(&*out[..part.len()].write_copy_of_slice(part))
+            out[..part.len()].write_copy_of_slice(part);
+            Ok(())
         })
     }
 
@@ -402,10 +392,6 @@ pub(super) mod tests {
             prop_assert!(file.contains(offset, count) && !file.contains(offset, len as u32 + 1 - offset));
             let data = file.read(offset, count, ReadMode::Wait).unwrap();
             prop_assert_eq!(&data.bytes[..], &content[from..to]);
-            let expected: Vec<u32> = pieces(offset, count)
-                .map(|p| crc32c(&data.bytes[p.start as usize..][..p.len as usize]))
-                .collect();
-            prop_assert_eq!(data.checksums, expected);
             let mut copy = vec![0; to - from];
             match file.copy_cached(offset, &mut copy) {
                 // Some file systems cannot read without waiting.
