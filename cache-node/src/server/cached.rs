@@ -3,7 +3,7 @@
 use millpond_net::NetError;
 use millpond_net::block_server::Reply;
 use millpond_proto::ErrorKind;
-use millpond_proto::wire::frame::{NodeRequest, Tier};
+use millpond_proto::wire::frame::{NodeOp, NodeRequest, Tier};
 use millpond_store::{FileRange, Hit};
 
 use super::{BlockRange, NodeService};
@@ -47,6 +47,11 @@ impl NodeService {
             hit.tier = counted_for(hit.tier);
             CachedRange::Bytes(hit)
         };
+        // A client that has found a damaged page asks for one byte of it. This read drops the file,
+        // which would otherwise be sent again in place of a sound copy in memory.
+        if request.op == NodeOp::Peek && request.cached_only && len == 1 {
+            self.store.read_disk(block, offset, len).await;
+        }
         if reply.is_clear() {
             self.store.note_file_reader();
         }

@@ -125,3 +125,20 @@ async fn a_changed_swapped_or_replayed_page_is_refused() {
     node.peek(0, 0, BLOCK as u32).await.unwrap();
     assert_eq!(node.store.stats().corrupt, 0);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_file_is_dropped_although_memory_has_its_block() {
+    let config = BlockClientConfig {
+        transport: Transport::Tcp,
+        ..BlockClientConfig::default()
+    };
+    let node = OneNode::start(16 << 20, 64 << 20, config).await;
+    node.insert(0).await;
+    // This also brings the file into the page cache, from where it is sent.
+    let mut file = std::fs::read(node.file(0)).unwrap();
+    file[70_000] ^= 1;
+    std::fs::write(node.file(0), file).unwrap();
+    node.peek(0, 0, BLOCK as u32).await.unwrap();
+    let stats = node.store.stats();
+    assert_eq!((stats.corrupt, stats.disk_blocks), (1, 0));
+}

@@ -172,6 +172,10 @@ impl BlockCodec {
         let (BlockForm::Plain(block_len) | BlockForm::Sealed(block_len, _)) = form;
         let rest = block_len.checked_sub(offset);
         let Some(len) = len.or(rest).filter(|len| Some(*len) <= rest) else {
+            // The file may have been cut while the node was stopped.
+            if let Some(last) = block_len.checked_sub(1) {
+                self.read(file, id, file_len, last, Some(1))?;
+            }
             return Ok(None);
         };
         let hit = match &form {

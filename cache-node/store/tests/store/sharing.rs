@@ -277,3 +277,18 @@ async fn a_file_in_tmpfs_is_sent_although_memory_has_its_block() {
     store.flush().await;
     assert!(store.open_range(&id, 0, 1 << 20).await.is_some());
 }
+
+#[tokio::test]
+async fn a_file_that_was_cut_before_the_start_is_dropped_by_a_read_behind_its_end() {
+    for len in [LEN, LONG] {
+        let dir = tempfile::tempdir().unwrap();
+        let id = id(1, 0);
+        open(dir.path(), 16 << 20).write_blocking(id, &block(&id, len));
+        let path = block_files(dir.path()).remove(0);
+        let file = std::fs::File::options().write(true).open(path).unwrap();
+        file.set_len(len as u64 / 2).unwrap();
+        let tier = open(dir.path(), 16 << 20);
+        assert!(tier.read(&id, len as u32 - 1, 1).await.is_none());
+        assert_eq!(tier.blocks(), 0, "{len}");
+    }
+}
