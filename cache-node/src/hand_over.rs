@@ -147,7 +147,8 @@ impl HandOver {
         self.unaccounted.lock().extend(leaving);
         let (left, refused) = self.move_all(placement, &moves).await;
         for block in std::mem::take(&mut *self.unaccounted.lock()) {
-            let view = placement.view();
+            let present = view.load();
+            let view = present.view();
             let entry = quotas.main_entry(block.file, &view.mounts);
             if let Some(entry) = entry.filter(|_| store.locate(&block) != Tier::None) {
                 let len = view.block_size.block_len(block.index, entry.size);
@@ -159,6 +160,9 @@ impl HandOver {
             }
         }
         misplaced.set_owners(epoch, waiting(&left));
+        if undecided.is_empty() {
+            misplaced.set_left(epoch, left.iter().map(|it| it.block));
+        }
         misplaced.end_pass();
         refused + undecided.len()
     }
@@ -378,6 +382,7 @@ fn places_of(service: &NodeService, change: &RingChange<'_>, block: &BlockId) ->
     if paths.iter().all(|it| it.is_gone) {
         return None;
     }
-    let replicas = (service.pins).most_replicas(&change.now.view().mounts, &paths);
+    // Not the mounts of `change`, which lack those that were added in this ring.
+    let replicas = (service.pins).most_replicas(&service.view.load().view().mounts, &paths);
     change.places(block, replicas)
 }

@@ -155,11 +155,12 @@ impl RetentionKeeper {
                 tokio::task::coop::consume_budget().await;
             }
             // A copy that is still to be handed over may be the only one.
-            let waiting = || self.blocks.view.misplaced.owners(epoch);
-            let is_settled =
-                || self.blocks.view.load().epoch() == epoch && waiting() == Some(Vec::new());
-            for batch in wrong.surplus.chunks(BATCH).take_while(|_| is_settled()) {
-                self.blocks.set_policy(batch, Policy::default()).await;
+            let view = &self.blocks.view;
+            for batch in wrong.surplus.chunks(BATCH) {
+                let is_same_ring = view.load().epoch() == epoch;
+                let mut batch = batch.to_vec();
+                batch.retain(|it| is_same_ring && view.misplaced.is_placed(epoch, it));
+                self.blocks.set_policy(&batch, Policy::default()).await;
             }
         }
         LastCensus {

@@ -42,6 +42,9 @@ impl NodeService {
         mut offer: DataOffer,
     ) -> Result<(), NetError> {
         let received = self.receive_block(caller, request, &mut offer).await;
+        if received.is_ok() {
+            self.end_pin_of_removed_mount(request).await;
+        }
         let reply = offer.into_reply();
         match received {
             Ok((outcome, tier)) => {
@@ -52,6 +55,20 @@ impl NodeService {
                 self.metrics.count_put(PutOutcome::Refused(kind));
                 tracing::debug!(%kind, message, "an offered block was refused");
                 reply.fail(kind, message).await
+            }
+        }
+    }
+
+    /// Takes back the pin that a block has come with, if its mount was removed while it was on its way.
+    async fn end_pin_of_removed_mount(&self, request: &NodeRequest) {
+        let placement = self.view.load();
+        let is_mounted = |mount| placement.view().mounts.by_id(mount).is_some();
+        let is_removed = (request.source.as_ref()).is_none_or(|it| !is_mounted(it.mount));
+        if is_removed && request.retention.profile == Profile::Pin {
+            let mut paths = self.quotas.catalog.paths(request.block.file).into_iter();
+            if !paths.any(|it| is_mounted(it.mount) && it.rule == Some(Policy::Pin)) {
+                let blocks = self.blocks();
+                blocks.set_policy(&[request.block], Policy::default()).await;
             }
         }
     }

@@ -10,6 +10,8 @@ use parking_lot::Mutex;
 pub(crate) struct Misplaced {
     /// The owners for which the node has blocks, and the epoch in which that holds.
     owners: Mutex<Option<(Epoch, Vec<NodeId>)>>,
+    /// The blocks that the last pass could not hand over, and its epoch.
+    left: Mutex<Option<(Epoch, HashSet<BlockId>)>>,
     /// The blocks that jobs have asked the node to keep during this pass; `None` between passes.
     kept: Mutex<Option<HashSet<BlockId>>>,
 }
@@ -26,6 +28,18 @@ impl Misplaced {
     pub(crate) fn set_owners(&self, epoch: Epoch, owners: impl IntoIterator<Item = NodeId>) {
         let owners: HashSet<_> = owners.into_iter().collect();
         *self.owners.lock() = Some((epoch, owners.into_iter().collect()));
+    }
+
+    /// Records that a pass in `epoch` has placed all blocks but these.
+    pub(crate) fn set_left(&self, epoch: Epoch, blocks: impl Iterator<Item = BlockId>) {
+        *self.left.lock() = Some((epoch, blocks.collect()));
+    }
+
+    /// Reports whether the owners of `block` in `epoch` are known to need no copy from this node.
+    pub(crate) fn is_placed(&self, epoch: Epoch, block: &BlockId) -> bool {
+        let left = self.left.lock();
+        left.as_ref()
+            .is_some_and(|(of, blocks)| *of == epoch && !blocks.contains(block))
     }
 
     /// Begins a pass, in which jobs can [keep](Self::keep) blocks.

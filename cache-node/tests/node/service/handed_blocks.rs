@@ -117,3 +117,16 @@ async fn pinned_blocks_that_are_handed_over_do_not_push_each_other_out() {
         "{handed_over}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_block_whose_mount_is_removed_while_it_is_on_its_way_arrives_without_its_pin() {
+    let pair = Pair::start(16 << 20).await;
+    let Pair { leaves, stays, .. } = &pair;
+    // Only the node that stays has heard of the removal.
+    let mut later = (*view(4, &[leaves, stays], &MountTable::default())).clone();
+    later.members[0].state = MemberState::Draining;
+    let ring = Arc::new(Ring::new(later.epoch, &later.members));
+    stays.view.advance(Arc::new(later), ring, Instant::now());
+    assert_eq!(pair.drain(1 << 30).await, BLOCKS);
+    assert!((0..BLOCKS).all(|index| !stays.store.is_pinned(&pair.world.block(index))));
+}

@@ -5,6 +5,7 @@ use millpond_proto::pinned_load::{LoadToKeep, LoadsToKeep};
 use millpond_proto::wire::manage::{BlockChange, Change, Find};
 use millpond_store::Block;
 use millpond_test_cluster::Wait;
+use tokio::task::coop;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -296,4 +297,52 @@ async fn scans_of_disks_hold_up_only_the_blocks_of_a_drain_that_they_concern() {
     };
     tokio::join!(drain.run(), end_scans);
     assert!(has_its_blocks(&scans));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pass_keeps_the_replicas_of_a_mount_that_was_added_after_the_ring_changed() {
+    let tier = Cluster::start(&[("cache_profile", "pin")], &[""], true).await;
+    tier.read_all(&tier.grow_to(2), 1).await;
+    let members = Vec::from_iter(&tier.nodes[..4]);
+    let without_mount = view(5, &members, &MountTable::default());
+    let ring = Arc::new(Ring::new(without_mount.epoch, &without_mount.members));
+    let with_mount = Arc::new(ClusterView {
+        version: 6,
+        mounts: tier.world.mounts.clone(),
+        ..(*without_mount).clone()
+    });
+    let mut passes = Vec::new();
+    for node in &members {
+        let hand_over = HandOver::new(Arc::clone(&node.service), node.peers.clone(), 1 << 30, true);
+        let mut pass = hand_over.run(CancellationToken::new());
+        let show = |view| {
+            node.view
+                .advance(Arc::clone(view), Arc::clone(&ring), Instant::now())
+        };
+        show(&without_mount);
+        // Without a budget, the pass stops before it has looked at any block.
+        while coop::has_budget_remaining() {
+            coop::consume_budget().await;
+        }
+        assert!(futures::poll!(&mut pass).is_pending());
+        show(&with_mount);
+        node.service.pins.replace_loads(LoadsToKeep {
+            last_stamp: 1,
+            loads: vec![LoadToKeep {
+                path: MountPath::root(),
+                replicas: 2,
+                stamp: 1,
+            }],
+        });
+        passes.push(pass);
+    }
+    tier.read_all(&ring, 2).await;
+    for pass in passes {
+        tier.tasks.spawn(pass);
+    }
+    tier.wait_for_copies(&ring, 2).await;
+    for index in 0..BLOCKS {
+        let is_pinned = |id| tier.node(id).store.is_pinned(&tier.world.block(index));
+        assert!(tier.holders(index).into_iter().all(is_pinned));
+    }
 }
