@@ -205,7 +205,7 @@ impl Filesystem for Adapter {
         mount.page_cache.note_read(ino.0, (offset, size), kind);
         // The kernel never repeats a direct read.
         if kind != ReadKind::Pages {
-            return read_direct::read(&mount, (ino, fh), offset, size, reply);
+            return read_direct::read(&mount, (ino, fh), offset, size, kind, reply);
         }
         match mount.failed_reads.answer_to_repeat(ino.0, offset, tid) {
             Some(errno) => reply.error(errno),

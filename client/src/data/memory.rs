@@ -3,7 +3,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `extent` | a contiguous part of a piece; several that cover a range |
-//! | `passed_on` | the pieces that were evicted once after a gateway had sent them |
+//! | `passed_on` | the pieces that were evicted once after their first read |
 //! | `room_queue` | read-ahead that waits for memory |
 //! | `tier` | the cached pieces, and the order in which they are evicted: pure |
 
@@ -247,10 +247,16 @@ impl LocalMemory {
         self.evict_read_piece(piece, origins, || true);
     }
 
-    /// Does the same for a piece that has come from the store, but only once. If it comes from there
-    /// again, no node keeps it.
-    pub(crate) fn evict_if_first_read(&self, piece: &Piece) {
-        self.evict_read_piece(piece, &[Origin::Ufs], || self.passed_on.insert(&piece.id));
+    /// Does the same until a piece of its file has come twice. That file is read again, or by
+    /// several programs at a time.
+    pub(crate) fn evict_if_first_read(&self, piece: &Piece, origins: &[Origin]) {
+        let file = &piece.id.block.file;
+        self.evict_read_piece(piece, origins, || {
+            if !self.passed_on.insert(&piece.id) {
+                self.passed_on.insert(file);
+            }
+            !self.passed_on.contains(file)
+        });
     }
 
     fn evict_read_piece(&self, piece: &Piece, origins: &[Origin], may_go: impl Fn() -> bool) {

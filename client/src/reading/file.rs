@@ -33,6 +33,9 @@ use crate::read_times::Hop;
 use crate::reading::ReadService;
 use crate::sources::{Origin, OriginBytes};
 
+/// The origins of bytes that a cache node has.
+const FROM_NODES: [Origin; 2] = [Origin::NodeMemory, Origin::NodeDisk];
+
 /// Pieces that one read fetches at a time.
 const PARALLEL_PIECES: usize = 8;
 
@@ -124,8 +127,14 @@ impl FileHandle {
     /// read, so that the next ones reuse their buffers: new memory costs more than the copy.
     pub fn note_kept(&self, offset: u64, len: u32) {
         for span in self.plan(offset, len) {
-            let origins = [Origin::NodeMemory, Origin::NodeDisk];
-            (self.service.data.memory).evict_if_read(&span.piece, &origins);
+            (self.service.data.memory).evict_if_read(&span.piece, &FROM_NODES);
+        }
+    }
+
+    /// Does the same for a program that has asked for no cache, but only at the first read of the file.
+    pub fn note_read_uncached(&self, offset: u64, len: u32) {
+        for span in self.plan(offset, len) {
+            (self.service.data.memory).evict_if_first_read(&span.piece, &FROM_NODES);
         }
     }
 
@@ -134,7 +143,7 @@ impl FileHandle {
     pub fn note_passed_on(&self, offset: u64, len: u32) {
         let data = &self.service.data;
         for span in self.plan(offset, len).filter(|_| !data.reads_directly()) {
-            data.memory.evict_if_first_read(&span.piece);
+            data.memory.evict_if_first_read(&span.piece, &[Origin::Ufs]);
         }
     }
 

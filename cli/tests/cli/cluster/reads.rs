@@ -124,6 +124,42 @@ fn data_take_tcp_where_packets_are_small_and_small_files_share_requests() {
 }
 
 #[test]
+fn a_mount_keeps_direct_reads_that_are_repeated_or_shared() {
+    const LEN: usize = 8 << 20;
+    if !can_mount() {
+        return;
+    }
+    let source = tempfile::tempdir().unwrap();
+    for name in ["alone", "shared"] {
+        std::fs::write(source.path().join(name), vec![7; LEN]).unwrap();
+    }
+    let mut mounted = MountedCluster::over_directory(ClusterSpec::default(), source.path(), &[]);
+    let load = ["load", "/data", "--wait"];
+    mounted.cluster.command_output(&load).unwrap();
+    let data = mounted.data.clone();
+    // Reads these MiB of a file, and returns the number of times that it has come from the nodes.
+    let mut fetches = |name: &str, order: &[usize]| {
+        let mut received = || {
+            let metrics = mounted.mount().metrics().unwrap();
+            metrics.sum("millpond_client_peer_read_bytes_total", &[])
+        };
+        let before = received();
+        for mib in order {
+            let mut dd = std::process::Command::new("dd");
+            dd.args([format!("if={name}"), format!("skip={mib}")]);
+            dd.args(["iflag=direct", "bs=1M", "count=1"]);
+            assert!(dd.current_dir(&data).output().unwrap().stdout == vec![7; 1 << 20]);
+        }
+        ((received() - before) / LEN as f64).round() as u32
+    };
+    let once = Vec::from_iter(0..LEN >> 20);
+    assert_eq!(fetches("alone", &once.repeat(3)), 2);
+    let by_four_ranks = Vec::from_iter(once.iter().flat_map(|mib| [*mib; 4]));
+    assert_eq!(fetches("shared", &by_four_ranks), 1);
+    mounted.cluster.shutdown().unwrap();
+}
+
+#[test]
 #[ignore = "long"]
 fn a_mixed_tree_reads_byte_for_byte_without_encryption() {
     if !can_mount() {

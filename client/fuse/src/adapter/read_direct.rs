@@ -22,11 +22,12 @@ pub(super) fn read(
     (ino, fh): (INodeNo, FileHandle),
     offset: u64,
     size: u32,
+    kind: ReadKind,
     reply: ReplyData,
 ) {
     let read_up_to = move |mount: &Arc<MountState>, end: u64, reply| {
         let size = (end - offset).min(size.into()) as u32;
-        read::read(mount, (ino, fh), offset, size, ReadKind::Direct, reply);
+        read::read(mount, (ino, fh), offset, size, kind, reply);
     };
     let known = match open_attributes(mount, ino.0) {
         (Some(known), false) if !mount.files.is_lost(fh) => known,

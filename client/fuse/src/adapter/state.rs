@@ -217,7 +217,7 @@ impl MountState {
     }
 
     /// [Sums](SharedInodes::sum_read) the `data` of a read, and remembers the end of `file` if
-    /// `data` reaches it. If the read is for the page cache, lets the client drop its own copy.
+    /// `data` reaches it. Lets the client drop its own copy if nobody is likely to need that.
     pub(super) fn note_read(
         &self,
         ino: u64,
@@ -237,8 +237,10 @@ impl MountState {
             inodes.keep_stored_version(ino, file.attr());
         }
         // Last, because the end is taken from that copy.
-        if kind == ReadKind::Pages {
-            file.note_kept(offset, data.len() as u32);
+        match kind {
+            ReadKind::Pages => file.note_kept(offset, data.len() as u32),
+            ReadKind::DirectOnRequest => file.note_read_uncached(offset, data.len() as u32),
+            ReadKind::Direct => {}
         }
     }
 

@@ -51,7 +51,7 @@ fn a_piece_that_comes_from_the_store_a_second_time_stays() {
         for half in [0..MIB / 2, MIB / 2..MIB] {
             assert!(memory.holds_any(&piece.id));
             extent.hand_out(half, &mut OriginBytes::default());
-            memory.evict_if_first_read(&piece);
+            memory.evict_if_first_read(&piece, &[Origin::Ufs]);
         }
         assert_eq!(memory.holds_any(&piece.id), stays);
     }
