@@ -108,7 +108,7 @@ impl DiskConfig {
             cluster,
             // A thread that hangs in the kernel cannot be ended. These numbers bound how many a dead disk can take.
             readers: 16,
-            writers: 4,
+            writers: 5,
             read_limit: Duration::from_secs(2),
             write_limit: Duration::from_secs(5),
             key: None,

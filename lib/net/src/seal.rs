@@ -72,17 +72,15 @@ impl Seal {
         })
     }
 
-    /// Seals the next pages of the block into `out`, which is as long as `plain`, and keeps their
-    /// tags. A key must never seal two blocks.
-    ///
-    /// # Panics
-    /// If the lengths differ.
-    pub fn seal_next(&mut self, plain: &[u8], out: &mut [u8]) {
-        assert_eq!(plain.len(), out.len());
-        let page_len = PAGE_SIZE as usize;
-        for (page, out) in plain.chunks(page_len).zip(out.chunks_mut(page_len)) {
+    /// Seals the next pages of the block, appends them to `out`, and keeps their tags. A key must
+    /// never seal two blocks.
+    pub fn seal_next(&mut self, plain: &[u8], out: &mut Vec<u8>) {
+        // A page at a time, so that it is sealed while it is in the CPU's cache.
+        for page in plain.chunks(PAGE_SIZE as usize) {
             let number = self.first_page + self.tags.len() as u32;
-            let tag = self.key.seal_apart(nonce(number), page, out);
+            let start = out.len();
+            out.extend_from_slice(page);
+            let tag = self.key.seal_apart((nonce(number), &[]), &mut out[start..]);
             self.tags.push(tag.expect("a page is shorter than 64 GiB"));
         }
     }

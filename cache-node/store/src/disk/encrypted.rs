@@ -73,11 +73,16 @@ impl DiskKey {
         let salt: [u8; SALT] = rand::random();
         let mut seal = Seal::new(self.file_key(id, block.data.len() as u32, &salt), &[]);
         format::create(files, path, block, |file| {
-            let mut sealed = vec![0; block.len().min(LONG_BLOCK)];
-            for plain in block.data.chunks(LONG_BLOCK) {
-                let sealed = &mut sealed[..plain.len()];
-                seal.seal_next(plain, sealed);
-                file.write_by(route, sealed)?;
+            // A direct write waits for the disk, so it is long. A short one is copied from the CPU's cache.
+            let step = match route {
+                WriteRoute::Direct => 4 * LONG_BLOCK,
+                WriteRoute::PageCache => LONG_BLOCK,
+            };
+            let mut sealed = Vec::with_capacity(block.len().min(step));
+            for plain in block.data.chunks(step) {
+                sealed.clear();
+                seal.seal_next(plain, &mut sealed);
+                file.write_by(route, &sealed)?;
             }
             file.write(&[seal.tags(), &salt].concat())
         })

@@ -14,8 +14,9 @@ use tokio::time::sleep;
 /// Shortest block that is written directly, in bytes. Shorter ones cost more as files than as pages.
 pub(crate) const LONG_BLOCK: usize = 1 << 20;
 
-/// Number of direct writes at a time. The other threads stay free for the page cache.
-const DIRECT_WRITERS: usize = 2;
+/// Number of direct writes at a time: two for the disk, while one is being sealed. The other threads
+/// stay free for the page cache.
+const DIRECT_WRITERS: usize = 3;
 
 /// Bytes per second that most of them have to move. A slower disk is left to the page cache.
 const LEAST_RATE: u64 = 100_000_000;

@@ -68,28 +68,24 @@ impl AeadKey {
         key.expect("AES-256 takes any 32 bytes")
     }
 
-    /// Seals `data` into `out`, which is as long, and returns the tag.
+    /// Seals `text` where it is, and returns the tag.
     pub(crate) fn seal_apart(
         &self,
-        nonce: [u8; NONCE_LEN],
-        data: &[u8],
-        out: &mut [u8],
+        (nonce, aad): ([u8; NONCE_LEN], &[u8]),
+        text: &mut [u8],
     ) -> Option<[u8; TAG_LEN]> {
-        let mut tag = [0; TAG_LEN];
         match self {
             Self::AwsLc(key) => {
-                let nonce = lc::Nonce::assume_unique_for_key(nonce);
-                key.seal_out_of_place_scatter(nonce, lc::Aad::empty(), data, out, &[], &mut tag)
-                    .ok()?;
+                let (nonce, aad) = (lc::Nonce::assume_unique_for_key(nonce), lc::Aad::from(aad));
+                let tag = key.seal_in_place_separate_tag(nonce, aad, text).ok()?;
+                tag.as_ref().try_into().ok()
             }
             Self::Ring(key) => {
-                out.copy_from_slice(data);
                 let nonce = ring::aead::Nonce::assume_unique_for_key(nonce);
-                let sealed = key.seal_in_place_separate_tag(nonce, ring::aead::Aad::empty(), out);
-                tag.copy_from_slice(sealed.ok()?.as_ref());
+                let tag = key.seal_in_place_separate_tag(nonce, ring::aead::Aad::from(aad), text);
+                tag.ok()?.as_ref().try_into().ok()
             }
         }
-        Some(tag)
     }
 
     /// Opens `sealed`, whose tag is `tag`, where it is.
@@ -143,19 +139,7 @@ impl AeadKey {
         record: &mut [u8],
     ) -> Option<()> {
         let (text, tag) = record.split_last_chunk_mut::<TAG_LEN>()?;
-        match self {
-            Self::AwsLc(key) => {
-                let (nonce, aad) = (lc::Nonce::assume_unique_for_key(nonce), lc::Aad::from(aad));
-                let sealed = key.seal_in_place_separate_tag(nonce, aad, text);
-                tag.copy_from_slice(sealed.ok()?.as_ref());
-            }
-            Self::Ring(key) => {
-                let nonce = ring::aead::Nonce::assume_unique_for_key(nonce);
-                let sealed =
-                    key.seal_in_place_separate_tag(nonce, ring::aead::Aad::from(aad), text);
-                tag.copy_from_slice(sealed.ok()?.as_ref());
-            }
-        }
+        *tag = self.seal_apart((nonce, aad), text)?;
         Some(())
     }
 
@@ -189,8 +173,8 @@ mod tests {
             AeadKey::of_aws_lc(&lc::AES_256_GCM, &[7; 32]).unwrap(),
         ];
         for (sealer, opener) in keys.iter().zip(keys.iter().rev()) {
-            let mut page = [0; 1000];
-            let tag = sealer.seal_apart([1; 12], &[5; 1000], &mut page).unwrap();
+            let mut page = [5; 1000];
+            let tag = sealer.seal_apart(([1; 12], &[]), &mut page).unwrap();
             assert!(opener.open_apart([2; 12], tag, &mut page.clone()).is_none());
             opener.open_apart([1; 12], tag, &mut page).unwrap();
             assert_eq!(page, [5; 1000]);

@@ -343,7 +343,7 @@ pub(super) mod tests {
     /// Does the same with sealed pages.
     fn sealed_block(content: &[u8], start: u64) -> (tempfile::NamedTempFile, BlockFile) {
         let mut seal = crate::seal::Seal::new([3; 32], &[]);
-        let mut sealed = vec![0; content.len()];
+        let mut sealed = Vec::new();
         seal.seal_next(content, &mut sealed);
         file_of(&sealed, PageChecks::Sealed(seal), start)
     }
