@@ -9,6 +9,7 @@ use millpond_client::{Attr, BlockNames, ClientError, FindPurpose, WalkStep, Walk
 use millpond_proto::change::parent;
 use millpond_proto::error::error_chain;
 use millpond_proto::job::JobKind;
+use millpond_proto::store_kind::SNAPSHOT_OBJECT_PREFIX;
 use millpond_proto::wire::frame::BlockSource;
 use millpond_proto::{ClusterView, ErrorKind, MountPath};
 
@@ -197,15 +198,16 @@ impl JobRun {
     }
 
     /// Counts the file at `path` of `size` bytes, which `pin` covers at another path. An unpin is
-    /// done with it, and a free fails.
+    /// done with it, and a free fails. The own object of a snapshot is spared without a word.
     fn leave_to_pin(&self, path: &str, size: u64, pin: &str) {
-        match self.spec.kind {
-            JobKind::Unpin => self.progress.update(|progress| {
-                progress.done_files += 1;
-                progress.done_bytes += size;
-            }),
-            _ => self.fail_as_pinned(path, pin),
+        let name = path.rsplit('/').next().unwrap_or_default();
+        if self.spec.kind != JobKind::Unpin && !name.starts_with(SNAPSHOT_OBJECT_PREFIX) {
+            return self.fail_as_pinned(path, pin);
         }
+        self.progress.update(|progress| {
+            progress.done_files += 1;
+            progress.done_bytes += size;
+        });
     }
 
     fn fail_as_pinned(&self, path: &str, pin: &str) {

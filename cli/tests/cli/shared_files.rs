@@ -120,7 +120,10 @@ fn a_free_of_the_live_mount_spares_the_list_of_a_pinned_snapshot() {
     on_store(&lake, &["snapshot", "create", "s3://lake/set", "v2"]);
     lake.run(&["load", "/v1", "--pin", "--wait"]);
     let freed = lake.json(&["free", "/data/set"]);
-    assert_eq!(freed["progress"]["done_files"], 1, "only v2: {freed}");
+    assert_eq!(
+        freed["progress"]["done_files"], 2,
+        "only the two lists: {freed}"
+    );
     assert_eq!(freed["progress"]["changed_bytes"], 0, "{freed}");
     lake.store.faults().fail_all(500);
     assert_eq!(lake.read("/v1/00000").len() as u64, SIZE);

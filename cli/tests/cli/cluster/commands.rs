@@ -191,12 +191,14 @@ fn info_tells_the_version_and_where_each_block_belongs_and_is() {
 
     // A client may bypass a node that is slow for a moment, and the node then has no copy.
     lake.json(&["fs", "prefetch", "/data/d/f"]);
-    // The mount keeps what the page cache does not.
+    // The mount keeps what the page cache does not, from its second read on.
     let mut direct = std::process::Command::new("dd");
     direct
         .args(["if=d/f", "iflag=direct", "bs=1M"])
         .current_dir(reader);
-    assert!(direct.output().unwrap().stdout == content);
+    for _ in 0..3 {
+        assert!(direct.output().unwrap().stdout == content);
+    }
     wait_until(WITHIN, || {
         let info = lake.info(&reader.join("d/f"));
         places(&info, "here") == ["memory"; 3]

@@ -125,7 +125,7 @@ fn data_take_tcp_where_packets_are_small_and_small_files_share_requests() {
 
 #[test]
 fn a_mount_keeps_direct_reads_that_are_repeated_or_shared() {
-    const LEN: usize = 8 << 20;
+    const LEN: usize = 32 << 20;
     if !can_mount() {
         return;
     }
