@@ -45,7 +45,7 @@ pub(crate) enum Pair<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wanted {
     All,
-    /// Those of equal lines may be left out.
+    /// Pairs of equal lines may be left out.
     Differing,
 }
 

@@ -73,7 +73,7 @@ pub(super) enum ReadFrom {
 /// The type (statfs(2)) of tmpfs.
 const TMPFS: u32 = 0x0102_1994;
 
-/// That and the types of ext4, XFS, Btrfs and F2FS. Others may ask a server at each open.
+/// The types of tmpfs, ext4, XFS, Btrfs and F2FS. Others may ask a server at each open.
 const LOCAL_FILE_SYSTEMS: [u32; 5] = [TMPFS, 0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010];
 
 /// An open file. Its operations pass through the injected faults, too.
