@@ -66,6 +66,7 @@ impl RetentionKeeper {
         blocks.demote_unknown().await;
         let mut pins = self.pins.subscribe();
         let mut applied: Option<(MountTable, Arc<PinSet>)> = None;
+        let mut pinned_in = None;
         let mut pruned_to = 0;
         let mut loads = self.pins.loads.subscribe();
         let mut idle_checked = None;
@@ -82,6 +83,9 @@ impl RetentionKeeper {
                     self.apply_rules(rules.0.clone(), earlier, Arc::clone(&rules.1))
                         .await;
                     applied = Some(rules);
+                }
+                if pinned_in.replace(placement.epoch()) != Some(placement.epoch()) {
+                    self.pin_own_blocks(&placement).await;
                 }
             }
             let idle_times = idle_times(&mounts);
@@ -187,6 +191,22 @@ impl RetentionKeeper {
         });
         for ((before, after), blocks) in found.await {
             self.blocks.treat(&blocks, before, after).await;
+        }
+    }
+
+    /// Pins the blocks of pinned files whose first owner this node is. It may have had them as spare
+    /// copies, which are not pinned.
+    async fn pin_own_blocks(&self, placement: &Placement) {
+        let mounts = placement.view().mounts.clone();
+        let found = self.blocks.find_blocks(move |paths| {
+            (Treatment::of(paths, &mounts).policy).filter(|it| *it == Policy::Pin)
+        });
+        for (pin, blocks) in found.await {
+            let mut ids = Vec::from_iter(blocks.into_iter().map(|(id, _)| id));
+            ids.retain(|id| !self.blocks.store.is_pinned(id));
+            ids.retain(|id| placement.ring().owner(id) == Some(self.me));
+            self.blocks.set_policy(&ids, pin).await;
+            tokio::task::coop::consume_budget().await;
         }
     }
 

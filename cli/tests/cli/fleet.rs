@@ -68,7 +68,7 @@ impl Fleet {
             let token = lake.run(&["token", "create", "--role=team", "--mount", &path]);
             fs::write(lake.path(team), token).unwrap();
         }
-        let mut fleet = Self {
+        let fleet = Self {
             lake,
             judge,
             rng: StdRng::seed_from_u64(seed),
@@ -77,9 +77,6 @@ impl Fleet {
             steps: Vec::new(),
         };
         fleet.on_store(&["mounts", "add", MIRROR, "s3://lake/a", NO_TRIAL]);
-        for _ in 0..fleet.rng.random_range(1..=4) {
-            fleet.join();
-        }
         fleet
     }
 
@@ -95,9 +92,7 @@ impl Fleet {
             }
             5 | 6 if has_other_node => {
                 self.drain(&node);
-                self.steps.push(format!("{node} stays after all"));
-                fs::remove_file(self.lake.path(&node).join("draining")).unwrap();
-                wait_for("the return", || self.state_of(&node) == "active");
+                self.stay(&node);
             }
             7 | 8 if has_other_node => {
                 self.remove(&node);
@@ -290,6 +285,13 @@ impl Fleet {
         });
     }
 
+    /// Ends the drain of `node`, whose host stays after all.
+    fn stay(&mut self, node: &str) {
+        self.steps.push(format!("{node} stays after all"));
+        fs::remove_file(self.lake.path(node).join("draining")).unwrap();
+        wait_for("the return", || self.state_of(node) == "active");
+    }
+
     fn remove(&mut self, node: &str) {
         self.steps.push(format!("{node} vanishes"));
         self.lake.kill_node(node);
@@ -339,6 +341,9 @@ impl Drop for Fleet {
 
 fn run(seed: u64) {
     let mut fleet = Fleet::start(seed);
+    for _ in 0..fleet.rng.random_range(1..=4) {
+        fleet.join();
+    }
     for team in SETS.chunks(SETS.len() / 2) {
         fleet.load_and_pin(team[0]);
     }
@@ -359,6 +364,22 @@ fn run(seed: u64) {
         fleet.come_to_rest();
     }
     fleet.go_to_next_version();
+}
+
+#[test]
+fn a_spare_copy_is_pinned_when_its_owner_vanishes() {
+    let mut fleet = Fleet::start(0);
+    fleet.join();
+    fleet.join();
+    fleet.order("/a", &["load", "--wait"]);
+    fleet.order("/a", &["pin"]);
+    fleet.judge.pin("/a");
+    fleet.drain("node-1");
+    fleet.stay("node-1");
+    let other = fleet.lake.path("node-2");
+    wait_for("a spare copy", || Disk::read(&other).has_unpinned());
+    fleet.remove("node-1");
+    fleet.come_to_rest();
 }
 
 /// `MILLPOND_TEST_SEED` is the first seed, and `MILLPOND_TEST_SEEDS` their number.

@@ -48,6 +48,10 @@ impl Disk {
         }
     }
 
+    pub(super) fn has_unpinned(&self) -> bool {
+        self.0.values().any(|is_pinned| !is_pinned)
+    }
+
     fn has_pinned(&self, block: &str) -> bool {
         self.0.get(block) == Some(&true)
     }
