@@ -65,7 +65,7 @@ pub(crate) struct CachedBlocks {
 }
 
 impl CachedBlocks {
-    /// Changes these blocks of `mount`, as far as they are cached. Returns for each block whether it was.
+    /// Changes these blocks of `mount`, as far as they are cached. Returns for each block whether that had an effect.
     pub(crate) async fn change_blocks(
         &self,
         mount: MountId,
@@ -93,22 +93,35 @@ impl CachedBlocks {
                 self.store.remove_all(blocks).await
             }
             BlockChange::Pin => self.set_policy(blocks, Policy::Pin).await,
-            BlockChange::Unpin => {
-                let policy = self
-                    .view
-                    .load()
-                    .view()
-                    .mounts
-                    .by_id(mount)
-                    .map(mount_policy);
-                let files = blocks.chunk_by(|a, b| a.file == b.file);
-                let unpinned = files.filter(|it| !self.is_pinned_elsewhere(it[0].file, mount));
-                let unpinned = Vec::from_iter(unpinned.flatten().copied());
-                self.set_policy(&unpinned, policy.unwrap_or_default()).await;
-                let is_here = |block| self.fills.is_filling_or_cached(block);
-                blocks.iter().map(is_here).collect()
-            }
+            BlockChange::Unpin => self.unpin(mount, blocks).await,
         }
+    }
+
+    /// Unpins these blocks of `mount`, unless another pin covers them. Returns for each block whether it has lost a pin.
+    async fn unpin(&self, mount: MountId, blocks: &[BlockId]) -> Vec<bool> {
+        let placement = self.view.load();
+        let known = placement.view().mounts.by_id(mount);
+        let policy = known.map(mount_policy).unwrap_or_default();
+        let mut unpinned = Vec::new();
+        let mut were_pinned = Vec::new();
+        for of_file in blocks.chunk_by(|a, b| a.file == b.file) {
+            let file = of_file[0].file;
+            if policy == Policy::Pin || self.is_pinned_elsewhere(file, mount) {
+                were_pinned.extend(of_file.iter().map(|_| false));
+                continue;
+            }
+            let has_just_ended = self.quotas.catalog.paths(file).iter().any(|path| {
+                path.mount == mount
+                    && known.is_some_and(|it| self.pins.has_just_ended(it, &path.below))
+            });
+            were_pinned.extend(of_file.iter().map(|block| {
+                self.store.is_pinned(block)
+                    || (has_just_ended && self.fills.is_filling_or_cached(block))
+            }));
+            unpinned.extend(of_file);
+        }
+        self.set_policy(&unpinned, policy).await;
+        were_pinned
     }
 
     /// Reports whether a pin covers `file` at a path that a job in `mount` may not mean. A job can
@@ -238,6 +251,7 @@ impl CachedBlocks {
     /// Changes the cached blocks of all files in the catalog at and below `path`, unless they are pinned at
     /// another. Returns the number of bytes that changed.
     pub(crate) async fn sweep(&self, path: MountPath, change: BlockChange) -> u64 {
+        self.pins.forget_ended(&path);
         let mounts = self.view.load().view().mounts.clone();
         let found = self.batch_blocks(move |catalog| {
             let is_outside = |other: &CatalogEntry| {

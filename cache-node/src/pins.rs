@@ -8,6 +8,7 @@ use millpond_proto::pinned_load::{Census, LoadToKeep, LoadsToKeep};
 use millpond_proto::store_kind::SNAPSHOT_OBJECT_PREFIX;
 use millpond_proto::{Mount, MountPath, MountTable, Profile};
 use millpond_store::Policy;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::catalog::CatalogEntry;
@@ -18,7 +19,9 @@ use crate::ufs_table::is_snapshot;
 #[derive(Debug, Default, Clone)]
 pub struct Pins {
     paths: watch::Sender<Option<Arc<PinSet>>>,
-    /// The same pins by the places in their stores, as they were last applied.
+    /// The pins that have ended, until their job has come by. The news of it is faster.
+    ended: Arc<Mutex<PinSet>>,
+    /// The present pins by the places in their stores, as they were last applied.
     pub(crate) other_paths: watch::Sender<Arc<OtherPaths>>,
     pub(crate) loads: watch::Sender<Arc<KeptLoads>>,
     /// This node's part of those loads; `None` until it has counted.
@@ -39,11 +42,23 @@ pub struct PinSet(HashSet<String>);
 impl Pins {
     /// Replaces the pins.
     pub fn replace(&self, paths: &[MountPath]) {
-        let next = Some(Arc::new(PinSet(
-            paths.iter().map(ToString::to_string).collect(),
-        )));
-        self.paths
-            .send_if_modified(|known| std::mem::replace(known, next.clone()) != next);
+        let next = Arc::new(PinSet(paths.iter().map(ToString::to_string).collect()));
+        self.paths.send_if_modified(|known| {
+            let earlier = known.replace(Arc::clone(&next));
+            let ended = earlier.iter().flat_map(|it| it.0.difference(&next.0));
+            self.ended.lock().0.extend(ended.cloned());
+            earlier != *known
+        });
+    }
+
+    /// Reports whether a pin of the file at `below` in `mount` has ended ahead of its job.
+    pub(crate) fn has_just_ended(&self, mount: &Mount, below: &str) -> bool {
+        self.ended.lock().covers(mount, below)
+    }
+
+    /// Forgets the ended pins at and below `path`, whose job has come by.
+    pub(crate) fn forget_ended(&self, path: &MountPath) {
+        self.ended.lock().0.retain(|pin| !path.covers(pin));
     }
 
     /// Replaces the pinned loads.
@@ -119,16 +134,20 @@ impl PinSet {
 
     /// Returns the policy for the blocks of the file at `below` in `mount`.
     pub fn policy(&self, mount: &Mount, below: &str) -> Policy {
-        let is_pinned = || {
-            let path = mount.path.join(below);
-            std::iter::successors(Some(path.as_str()), |path| parent(path))
-                .any(|path| self.0.contains(path))
-        };
         // Each look-up needs a snapshot's own object, which a full cache would otherwise refuse.
-        match is_snapshot_object(mount, below) || (!self.0.is_empty() && is_pinned()) {
+        match is_snapshot_object(mount, below) || self.covers(mount, below) {
             true => Policy::Pin,
             false => mount_policy(mount),
         }
+    }
+
+    fn covers(&self, mount: &Mount, below: &str) -> bool {
+        if self.0.is_empty() {
+            return false;
+        }
+        let path = mount.path.join(below);
+        std::iter::successors(Some(path.as_str()), |path| parent(path))
+            .any(|path| self.0.contains(path))
     }
 }
 

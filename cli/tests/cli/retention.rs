@@ -8,6 +8,20 @@ use super::support::mount_fixture::wait_for;
 const MIB: u64 = 1 << 20;
 
 #[test]
+fn an_unpin_counts_only_what_was_pinned() {
+    let lake = Lake::start(1, 2, &[]);
+    lake.put_files("model", 4, MIB);
+    lake.run(&["load", "/data/model", "--wait"]);
+    let unpin = || lake.json(&["unpin", "/data/model"])["progress"]["changed_bytes"].take();
+    assert_eq!(unpin(), 0);
+    for pin in ["/data/model", "/data/model/*"] {
+        lake.run(&["pin", pin]);
+        assert_eq!(unpin(), 4 * MIB, "{pin}");
+        assert_eq!(unpin(), 0, "{pin}");
+    }
+}
+
+#[test]
 fn a_pin_protects_present_and_later_blocks_until_it_ends() {
     let lake = Lake::start(1, 1, &[]);
     lake.put_files("model", 4, MIB);
