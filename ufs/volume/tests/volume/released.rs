@@ -44,6 +44,12 @@ async fn use_example(from_backup: bool) {
         .await
         .unwrap();
     assert_eq!(volume.collect_garbage().await.unwrap().blocks, 1);
+    let options = || CheckOptions {
+        read_data: true,
+        repair: false,
+    };
+    // Once a store is open, its upkeep may move the example's inline slice into a second block.
+    assert_eq!(volume.check(options()).await.unwrap().blocks, 1);
     let ufs = open(&uri, &none).await.unwrap();
     let file = ufs.stat("dir/patched").await.unwrap();
     assert_eq!((file.mode, file.nlink), (Some(0o640), Some(2)));
@@ -68,15 +74,6 @@ async fn use_example(from_backup: bool) {
     )
     .await
     .unwrap();
-    let report = volume
-        .check(CheckOptions {
-            read_data: true,
-            repair: false,
-        })
-        .await
-        .unwrap();
-    assert_eq!(
-        (report.inodes, report.blocks, report.problems),
-        (6, 1, Vec::new())
-    );
+    let report = volume.check(options()).await.unwrap();
+    assert_eq!((report.inodes, report.problems), (6, Vec::new()));
 }
