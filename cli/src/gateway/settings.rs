@@ -72,6 +72,9 @@ millpond_process::settings! {
     /// credentials
     #[arg(long)]
     nodes_only: bool => bool = false,
+    /// Protocol for cache nodes on other hosts: auto, quic or tcp [default: auto]
+    #[arg(long, value_name = "auto|quic|tcp")]
+    transport: Option<String> => String = "auto".to_owned(),
     /// Memory limit of the gateway [default: 1/8 of the host's memory, less on large hosts]
     ///
     /// The default stops at 4GiB, until 1/64 of the host's memory is more than that.
@@ -246,6 +249,7 @@ impl GatewaySection {
                 .clone()
                 .map(|dir| (dir, self.cache_size.bytes())),
             nodes_only: self.nodes_only,
+            transport: (self.transport.parse()).map_err(UsageError::in_flag("transport"))?,
             label: self.label.clone(),
             read_only: self.read_only,
             staging_size: self.staging_size.bytes(),
