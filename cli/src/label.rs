@@ -18,7 +18,7 @@ impl LabelArgs {
 }
 
 /// Checks that a label has a key and a value.
-fn parse_label(text: &str) -> Result<String, &'static str> {
+pub(crate) fn parse_label(text: &str) -> Result<String, &'static str> {
     let is_valid = text
         .split_once('=')
         .is_some_and(|(key, value)| !key.is_empty() && !value.is_empty());

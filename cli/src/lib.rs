@@ -16,7 +16,7 @@
 //! | `mounts` | the mount table |
 //! | `fs` | commands that read and change files without a mount |
 //! | `jobs`, `namespace_paths`, `path_list` | `load`, `free`, `pin`, `unpin` and `job`; their paths, which may be on a mount |
-//! | `top`, `label` | usage and cost; the flag that names a client there |
+//! | `top`, `report`, `label` | usage and cost, now and in the past; the flag that names a client there |
 //! | `explain` | the reason for slow reads |
 //! | `look_up_cost` | the price of a mount's look-ups, and the option that saves them |
 //! | `doctor`, `debug`, `access_log` | checks of host and cluster; support bundles; the requests of a mount |
@@ -71,6 +71,7 @@ mod options;
 mod output;
 mod path_list;
 mod reference;
+mod report;
 mod ring;
 mod snapshot;
 mod stats;

@@ -1,11 +1,10 @@
 //! Tells users whose mounts ask their stores for most names, with the price and the option that helps.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use millpond_client::ClientConfig;
-use millpond_proto::price::{PRICE_OPTIONS, Prices};
-use millpond_proto::usage::{JOBS, OTHER, Usage, UsageTables};
+use millpond_proto::price::{Cloud, Prices};
+use millpond_proto::usage::{OTHER, Usage, UsageTables};
 use millpond_proto::{MetadataMode, MetadataOptions, MetadataTrust, Mount, MountTable};
 use millpond_ufs::{Scheme, UfsUri};
 
@@ -14,9 +13,6 @@ pub(crate) const MANY_LOOK_UPS: u64 = 1000;
 
 /// Lifetime of attributes from which on one listing serves many opens.
 const LONG_TTL: Duration = Duration::from_secs(60);
-
-/// Dollars for 1,000 reading and 1,000 listing requests at S3. The other clouds ask about the same.
-const S3_PRICES: [&str; 2] = ["0.0004", "0.005"];
 
 /// The lookups of a mount whose attributes expire soon.
 #[derive(Debug)]
@@ -60,17 +56,17 @@ impl<'a> LookUpCost<'a> {
             dir == OTHER || (mounts.resolve(dir)).is_some_and(|(of, _)| of.id == self.mount.id)
         };
         let dirs = usage.prefixes.iter().filter(|row| may_be_here(&row.name));
-        let for_readers: u64 = dirs.map(|row| row.total.store_reads).sum();
-        // Jobs are not counted by mount. Taking off all their reads errs on the side of silence.
-        let jobs = usage.clients.iter().filter(|row| row.name == JOBS);
-        let for_jobs: u64 = jobs.map(|row| row.total.store_reads).sum();
+        let data_reads = |it: &Usage| it.store_reads.saturating_sub(it.store_heads);
+        let for_readers: u64 = dirs.map(|row| data_reads(&row.total)).sum();
         let look_ups = Usage {
-            // Reading requests that fetch no data confirm known files.
-            store_reads: all.store_reads.saturating_sub(for_readers + for_jobs),
+            store_reads: all.store_heads,
             store_lists: all.store_lists,
             ..Usage::default()
         };
-        let (count, others) = (look_ups.store_requests(), for_readers + all.store_writes);
+        let (count, others) = (
+            look_ups.store_requests(),
+            for_readers + all.store_writes + all.store_deletes,
+        );
         if count < MANY_LOOK_UPS.max(2 * others) {
             return None;
         }
@@ -100,9 +96,7 @@ impl<'a> LookUpCost<'a> {
             return Some(format!("{:.4} at the mount's prices", prices.cost(usage)));
         }
         let scheme = UfsUri::parse(&self.mount.ufs).ok()?.scheme();
-        let of_s3 = PRICE_OPTIONS.into_iter().zip(S3_PRICES);
-        let of_s3: BTreeMap<_, _> = of_s3.map(|(of, price)| (of.into(), price.into())).collect();
-        let cost = Prices::from_options(&of_s3).ok()??.cost(usage);
+        let cost = Cloud::Aws.prices().cost(usage);
         matches!(scheme, Scheme::S3 | Scheme::Gcs | Scheme::Azure)
             .then(|| format!("${cost:.4} at the prices of S3"))
     }
@@ -110,7 +104,7 @@ impl<'a> LookUpCost<'a> {
 
 #[cfg(test)]
 mod tests {
-    use millpond_proto::usage::UsageRow;
+    use millpond_proto::usage::{JOBS, UsageRow};
     use millpond_proto::{MountId, MountPath};
 
     use super::*;
@@ -127,19 +121,23 @@ mod tests {
 
     /// Returns the message for a mount with so many requests of each kind.
     fn measured(mount: &Mount, [lists, heads, read, loaded]: [u64; 4]) -> Option<String> {
-        let row = |name: &str, store_reads, store_lists| UsageRow {
+        let row = |name: &str, data_reads: u64, store_heads: u64, store_lists| UsageRow {
             name: name.to_owned(),
             total: Usage {
-                store_reads,
+                store_reads: data_reads + store_heads,
+                store_heads,
                 store_lists,
                 ..Usage::default()
             },
             ..UsageRow::default()
         };
         let usage = UsageTables {
-            mounts: vec![row("/data", heads + read + loaded, lists)],
-            prefixes: vec![row("/data/train", read, 0), row("/other", 1 << 30, 0)],
-            clients: vec![row(JOBS, loaded, 0)],
+            mounts: vec![row("/data", read + loaded, heads, lists)],
+            prefixes: vec![
+                row("/data/train", read, heads, lists),
+                row("/other", 1 << 30, 0, 0),
+                row(JOBS, loaded, 0, 0),
+            ],
             ..UsageTables::default()
         };
         let mut mounts = MountTable::default();

@@ -35,7 +35,9 @@ pub(crate) struct Accounts {
 pub(crate) struct ReadAccount {
     reads: AtomicU64,
     bytes: [AtomicU64; 5],
+    blocks_begun: AtomicU64,
     wait_us: AtomicU64,
+    miss_wait_us: AtomicU64,
     /// Requests for file data that this client sent to the store.
     direct: StoreReads,
     /// Blocks that nodes read from the store for this client.
@@ -143,9 +145,12 @@ impl ReadAccount {
         }
     }
 
-    /// Counts a read that returned `bytes`.
-    pub(crate) fn count_read(&self, bytes: OriginBytes) {
+    /// Counts a read that returned `bytes`, among which are the first ones of `blocks_begun` blocks.
+    pub(crate) fn count_read(&self, bytes: OriginBytes, blocks_begun: u64) {
         self.reads.fetch_add(1, Relaxed);
+        if blocks_begun > 0 {
+            self.blocks_begun.fetch_add(blocks_begun, Relaxed);
+        }
         for (counter, bytes) in self.bytes.iter().zip(bytes.by_origin) {
             if bytes > 0 {
                 counter.fetch_add(bytes, Relaxed);
@@ -153,9 +158,13 @@ impl ReadAccount {
         }
     }
 
-    /// Counts the time for which a reader waited for data.
-    pub(crate) fn count_wait(&self, waited: Duration) {
-        self.wait_us.fetch_add(waited.as_micros() as u64, Relaxed);
+    /// Counts the time for which a reader waited for `bytes`.
+    pub(crate) fn count_wait(&self, waited: Duration, bytes: OriginBytes) {
+        let waited = waited.as_micros() as u64;
+        self.wait_us.fetch_add(waited, Relaxed);
+        if bytes.of(Origin::Ufs) > 0 {
+            self.miss_wait_us.fetch_add(waited, Relaxed);
+        }
     }
 
     /// Counts a request for `bytes` that this client sent to the store.
@@ -182,7 +191,9 @@ impl ReadAccount {
             node_memory_bytes: bytes.of(Origin::NodeMemory),
             node_disk_bytes: bytes.of(Origin::NodeDisk),
             missed_bytes: bytes.of(Origin::Ufs),
+            blocks_begun: self.blocks_begun.load(Relaxed),
             wait_us: self.wait_us.load(Relaxed),
+            miss_wait_us: self.miss_wait_us.load(Relaxed),
             ..self.direct.usage()
         };
         usage.add(&self.fills.usage());
@@ -232,7 +243,7 @@ mod tests {
         for n in 0..10 * MAX_PREFIXES {
             let below = format!("{n}/f");
             let account = accounts.of_file(MountId(1), &format!("/m/{below}"), &below);
-            account.count_read(OriginBytes::default());
+            account.count_read(OriginBytes::default(), 0);
         }
         let totals = accounts.totals();
         assert!(totals.len() <= MAX_PREFIXES + 3);

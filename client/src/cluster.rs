@@ -195,9 +195,9 @@ impl ClusterService {
     }
 
     /// Counts bytes that a reader got, in the metrics and in the `account` of their file.
-    pub(crate) fn count_read(&self, account: &ReadAccount, bytes: OriginBytes) {
+    pub(crate) fn count_read(&self, account: &ReadAccount, bytes: OriginBytes, blocks_begun: u64) {
         self.metrics.count_read(bytes);
-        account.count_read(bytes);
+        account.count_read(bytes, blocks_begun);
     }
 
     /// Returns the node that this client asks first for `block`, leaving aside the replicas of popular files; `None` if

@@ -149,6 +149,7 @@ interface Usage {
   store_reads: number;
   store_lists: number;
   store_writes: number;
+  store_deletes: number;
   store_read_bytes: number;
 }
 

@@ -16,12 +16,11 @@ mod tasks;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::anyhow;
 use millpond_net::address::{check_advertised, listen_tcp};
 use millpond_process::{AdminServer, Readiness, UsageError, shared_registry};
-use millpond_proto::clock::unix_ms;
 use millpond_proto::{ClusterId, compiled_once};
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -42,6 +41,7 @@ use crate::secret::GroupSecret;
 use crate::service::write_back::{BacklogCollector, LogQueue};
 use crate::service::{CoordinatorContext, LatestViewChange};
 use crate::store_trials::StoreTrials;
+use crate::usage_history::UsageFiles;
 use crate::usage_ledger::{UsageCollector, UsageLedger};
 use crate::web::Website;
 
@@ -101,7 +101,7 @@ impl Coordinator {
         let registry = shared_registry();
         millpond_process::telemetry::export_metrics(&registry);
         let metrics = CoordinatorMetrics::new(&mut registry.lock());
-        let usage = Arc::new(Mutex::new(UsageLedger::new(unix_ms(SystemTime::now()))));
+        let usage = Arc::new(Mutex::new(UsageLedger::new()));
         registry
             .lock()
             .register_collector(Box::new(UsageCollector(Arc::clone(&usage))));
@@ -294,6 +294,7 @@ async fn open_context(
         job_board: Mutex::default(),
         measurements: Measurements::default(),
         usage,
+        usage_files: UsageFiles::new(dir),
         last_view_change: LatestViewChange::default(),
         metrics,
         addr,

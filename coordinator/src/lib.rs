@@ -13,6 +13,7 @@
 //! | `lock_leases` | the leases of clients that hold file locks |
 //! | `store_trials` | requests to cache nodes to try a store before it is mounted |
 //! | `job_board`, `measurements` | the progress of cache jobs and which node runs them; requests to measure what is cached |
+//! | `usage_history` | the usage of 90 days, and the reports of what the cache has saved |
 //! | `usage_ledger` | the sums of the usage that clients and nodes report |
 //! | `web` | the dashboard and the REST API |
 //! | `authority` | the cluster's certificate authority |
@@ -44,6 +45,7 @@ mod run;
 pub mod secret;
 mod service;
 mod store_trials;
+mod usage_history;
 mod usage_ledger;
 mod web;
 

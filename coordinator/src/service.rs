@@ -16,6 +16,7 @@
 //! | `monitor_calls` | the methods of `Monitor`: the health of stores, history, clients, browsing |
 //! | `mounts` | mounts: added, changed, removed |
 //! | `nodes` | joins and heartbeats of cache nodes |
+//! | `report` | the report of what the cache has saved |
 //! | `rights` | permissions of callers |
 //! | `snapshot_mounts` | mounts of snapshots that follow a live mount; those that a team may add and remove |
 //! | `tokens` | tokens: created, listed, revoked |
@@ -44,6 +45,7 @@ mod locks;
 mod monitor_calls;
 mod mounts;
 mod nodes;
+mod report;
 mod rights;
 mod snapshot_mounts;
 mod teams;

@@ -2,6 +2,8 @@
 //!
 //! | module | holds |
 //! |---|---|
+//! | `sums` | the rows that each counter of a report belongs to |
+//! | `sharing` | the requests of nodes, shared among the reads that have caused them |
 //! | `table` | one table of sums, with a limited number of rows |
 //! | `reachability` | the nodes that the reporting processes cannot reach |
 //! | `stores` | the state of each store |
@@ -11,7 +13,9 @@
 mod history;
 mod metrics;
 mod reachability;
+mod sharing;
 mod stores;
+mod sums;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -30,7 +34,9 @@ pub(crate) use self::reachability::Reachability;
 
 use self::history::RecentUsage;
 use self::stores::{HeardComplaint, StoreStates};
+use self::sums::{KnownMounts, NO_MOUNT, Sums, client_of, mount_of, without_requests};
 use self::table::UsageTable;
+use crate::usage_history::{HOUR_MS, HourlyUsage, KnownMount, Period};
 
 /// Number of reports per second above which processes are told to report less often than once a second.
 const REPORTS_PER_SECOND: u64 = 500;
@@ -42,18 +48,26 @@ const SESSION_TIME: Duration = Duration::from_secs(600);
 const COMPLAINT_PAUSES: u32 = 5;
 /// Number of pauses for which a silent client is listed. An idle one reports after ten.
 const CLIENT_PAUSES: u32 = 25;
-/// Stands for the mount in counters that belong to none. Mounts are numbered from 1.
-const NO_MOUNT: MountId = MountId(0);
+/// Number of pauses in a window of the sharing of requests. Each busy process reports in it.
+const SHARING_PAUSES: u32 = 2;
+/// Most clients that the history names for one hour.
+const MAX_CLIENTS_OF_HOUR: usize = 256;
 
 /// The sums of one leader.
 #[derive(Debug)]
 pub(crate) struct UsageLedger {
     id: u64,
-    since_ms: u64,
-    totals: Tables,
+    /// The time at which this coordinator began to lead; `None` until then.
+    since_ms: Option<u64>,
+    totals: Sums,
+    /// The end of the last window in which requests were shared.
+    shared_at: Option<Instant>,
+    /// The beginning of the present hour, or of the lead within it.
+    hour_began_ms: u64,
+    /// The failed requests to stores since then.
+    store_errors: u64,
     sessions: HashMap<u64, Session>,
-    /// The path and the prices of each mount, including removed ones.
-    mounts: BTreeMap<MountId, (String, Option<Prices>)>,
+    mounts: KnownMounts,
     /// The number of processes that reported lately, as of the last sweep.
     reporters: u64,
     /// The nodes that cannot be reached, as of the last update.
@@ -70,22 +84,16 @@ struct Session {
     at: Instant,
 }
 
-/// The same counters, summed in four ways.
-#[derive(Debug, Default)]
-struct Tables {
-    mounts: UsageTable,
-    clients: UsageTable,
-    nodes: UsageTable,
-    prefixes: UsageTable,
-}
-
 impl UsageLedger {
-    /// Returns an empty ledger that begins at `now_ms`.
-    pub(crate) fn new(now_ms: u64) -> Self {
+    /// Returns an empty ledger.
+    pub(crate) fn new() -> Self {
         Self {
             id: rand::random(),
-            since_ms: now_ms,
-            totals: Tables::default(),
+            since_ms: None,
+            totals: Sums::default(),
+            shared_at: None,
+            hour_began_ms: 0,
+            store_errors: 0,
             sessions: HashMap::new(),
             mounts: BTreeMap::new(),
             reporters: 0,
@@ -98,17 +106,63 @@ impl UsageLedger {
     /// Takes the paths and prices of the present mounts.
     pub(crate) fn update_mounts(&mut self, mounts: &MountTable) {
         for mount in mounts.iter() {
-            self.mounts.insert(
-                mount.id,
-                (
-                    mount.path.to_string(),
-                    Prices::from_options(&mount.options).unwrap_or_default(),
-                ),
-            );
+            let known = KnownMount {
+                path: mount.path.to_string(),
+                owner: Some(mounts.quota_holder(mount).id),
+                prices: Prices::of(mount),
+            };
+            self.mounts.insert(mount.id, known);
         }
     }
 
-    /// Counts `report`, unless it was counted before or continues another ledger.
+    /// Begins the history of this leader at `now_ms`, unless it has begun.
+    pub(crate) const fn begin(&mut self, now_ms: u64) {
+        if self.since_ms.is_none() {
+            self.since_ms = Some(now_ms);
+            self.hour_began_ms = now_ms;
+        }
+    }
+
+    /// Returns the usage of the present hour up to `now_ms`.
+    pub(crate) fn present_hour(&self, now_ms: u64) -> HourlyUsage {
+        self.hour_of(&self.totals.hour_with_all_costs(), now_ms)
+    }
+
+    /// Returns the usage of an hour that has ended before `now_ms`, and begins the next one. That
+    /// gets the requests that are not shared yet.
+    pub(crate) fn take_ended_hour(&mut self, now_ms: u64) -> Option<HourlyUsage> {
+        if self.since_ms.is_none() || now_ms < end_of_hour(self.hour_began_ms) {
+            return None;
+        }
+        let sums = std::mem::take(&mut self.totals.hour);
+        let ended = self.hour_of(&sums, now_ms);
+        self.store_errors = 0;
+        self.hour_began_ms = now_ms - now_ms % HOUR_MS;
+        Some(ended)
+    }
+
+    /// Returns the usage of the present hour at the end of the lead, and forgets all.
+    pub(crate) fn end(&mut self, now_ms: u64) -> HourlyUsage {
+        std::mem::replace(self, Self::new()).present_hour(now_ms)
+    }
+
+    /// Returns `sums` as the usage of the present hour up to `now_ms`.
+    fn hour_of(&self, sums: &UsageTable, now_ms: u64) -> HourlyUsage {
+        let from_ms = self.since_ms.map_or(now_ms, |_| self.hour_began_ms);
+        let period = Period {
+            from_ms,
+            to_ms: now_ms.clamp(from_ms, end_of_hour(from_ms)),
+            ledger: self.id,
+        };
+        let mut usage = HourlyUsage::new(period, self.store_errors);
+        let none = KnownMount::default();
+        for ((client, mount), sum) in sums.busiest(MAX_CLIENTS_OF_HOUR) {
+            usage.add_row(self.mounts.get(&mount).unwrap_or(&none), client, &sum);
+        }
+        usage
+    }
+
+    /// Counts `report`, unless it was counted before.
     pub(crate) fn record(
         &mut self,
         report: UsageReport,
@@ -119,7 +173,8 @@ impl UsageLedger {
             .sessions
             .get(&report.session)
             .is_some_and(|last| last.report.number >= report.number);
-        if !is_repeated && report.ledger.is_none_or(|ledger| ledger == self.id) {
+        let ledger = report.ledger.unwrap_or_default();
+        if !is_repeated {
             if report.growth.iter().any(|(key, _)| {
                 mount_of(key).is_some_and(|mount| !self.mounts.contains_key(&mount))
             }) {
@@ -133,7 +188,7 @@ impl UsageLedger {
             }
         }
         UsageReceipt {
-            ledger: self.id,
+            ledger,
             pause_ms: self.pause().as_millis() as u64,
         }
     }
@@ -159,7 +214,7 @@ impl UsageLedger {
         }
         let last = self.sessions.get(&report.session);
         // A report that continues a forgotten one does not tell which errors are new.
-        if last.is_some() || report.ledger.is_none() {
+        if last.is_some() || report.number == 1 {
             let known = last
                 .map(|it| it.report.state.store_errors)
                 .unwrap_or_default();
@@ -170,14 +225,34 @@ impl UsageLedger {
             step.look_up_wait_us = state.look_up_wait_us.saturating_sub(known);
         }
         self.recent.add(&step, report.period_ms, now);
+        let errors = [
+            step.errors.failed,
+            step.errors.refused,
+            step.errors.throttled,
+        ];
+        self.store_errors = errors
+            .into_iter()
+            .fold(self.store_errors, u64::saturating_add);
+        if step.look_up_wait_us > 0 {
+            let waits = Usage {
+                wait_us: step.look_up_wait_us,
+                ..Usage::default()
+            };
+            self.totals.hour.add(client_of(report), NO_MOUNT, &waits);
+        }
     }
 
-    /// Forgets processes that have long been silent, and counts those that report.
+    /// Forgets processes that have long been silent, counts those that report, and shares the requests of nodes.
     pub(crate) fn sweep(&mut self, now: Instant) {
         self.sessions
             .retain(|_, session| now.saturating_duration_since(session.at) < SESSION_TIME);
         self.reporters = self.current_reports(now).count() as u64;
         self.recent.advance(now);
+        let window = SHARING_PAUSES * self.pause();
+        if (self.shared_at).is_none_or(|at| now.saturating_duration_since(at) >= window) {
+            self.totals.share_costs(&self.mounts);
+            self.shared_at = Some(now);
+        }
     }
 
     /// Finds the nodes of `view` that recent reports name as unreachable.
@@ -254,7 +329,7 @@ impl UsageLedger {
 
     /// Returns the sums, with their present rates and their prices.
     pub(crate) fn tables(&self, now: Instant) -> UsageTables {
-        let mut rates = Tables::default();
+        let mut rates = Sums::default();
         for report in self.current_reports(now) {
             let per_minute = |count: u64, _| {
                 (u128::from(count) * 60_000 / u128::from(report.period_ms.max(1000))) as u64
@@ -263,9 +338,10 @@ impl UsageLedger {
                 growth.zip(growth, per_minute)
             });
         }
-        let prices = |mount: MountId| self.mounts.get(&mount)?.1;
+        rates.share_all_costs(&self.mounts);
+        let prices = |mount: MountId| self.mounts.get(&mount)?.prices;
         UsageTables {
-            since_ms: self.since_ms,
+            since_ms: self.since_ms.unwrap_or_default(),
             mounts: self.totals.mounts.rows(&rates.mounts, prices),
             clients: self.totals.clients.rows(&rates.clients, prices),
             nodes: self.totals.nodes.rows(&rates.nodes, prices),
@@ -290,61 +366,9 @@ impl UsageLedger {
     }
 }
 
-impl Tables {
-    /// Adds what `scale` makes of each growth in `report` to the rows that it belongs to.
-    fn add(
-        &mut self,
-        report: &UsageReport,
-        mounts: &BTreeMap<MountId, (String, Option<Prices>)>,
-        scale: impl Fn(&Usage) -> Usage,
-    ) {
-        let (client, node) = match &report.reporter {
-            Reporter::Client(name) => (name.as_str(), None),
-            Reporter::Node(node) => (JOBS, Some(node.to_string())),
-        };
-        for (key, growth) in &report.growth {
-            let (growth, mount) = (scale(growth), mount_of(key).unwrap_or(NO_MOUNT));
-            let path = mounts.get(&mount).map(|(path, _)| path.as_str());
-            // Each request to a store is in two reports: as sent by a process, and as caused by reads. A mount counts the first.
-            match (key, path, &node) {
-                (UsageKey::Reads { prefix, .. }, Some(path), None) => {
-                    let reads = without_requests(&growth);
-                    self.prefixes.add(prefix, mount, &growth);
-                    self.mounts.add(path, mount, &reads);
-                    self.clients.add(client, mount, &reads);
-                }
-                (UsageKey::Store(_), Some(path), node) => {
-                    self.mounts.add(path, mount, &growth);
-                    match node {
-                        Some(node) => self.nodes.add(node, mount, &growth),
-                        None => self.clients.add(client, mount, &growth),
-                    }
-                }
-                (UsageKey::Fills(_), Some(_), _) => self.clients.add(client, mount, &growth),
-                (UsageKey::Served, _, Some(node)) => self.nodes.add(node, mount, &growth),
-                _ => {}
-            }
-        }
-    }
-}
-
-/// Returns a client's `reads` without the requests to stores, which their senders report too.
-const fn without_requests(reads: &Usage) -> Usage {
-    Usage {
-        store_reads: 0,
-        store_read_bytes: 0,
-        ..*reads
-    }
-}
-
-/// Returns the mount that counters belong to.
-const fn mount_of(key: &UsageKey) -> Option<MountId> {
-    match key {
-        UsageKey::Reads { mount, .. } | UsageKey::Store(mount) | UsageKey::Fills(mount) => {
-            Some(*mount)
-        }
-        UsageKey::Served => None,
-    }
+/// Returns the end of the hour in which `time_ms` lies.
+const fn end_of_hour(time_ms: u64) -> u64 {
+    (time_ms / HOUR_MS + 1) * HOUR_MS
 }
 
 #[cfg(test)]
@@ -388,6 +412,7 @@ mod tests {
     fn cold_read(name: &str, session: u64) -> UsageReport {
         let fills = Usage {
             store_reads: 2,
+            store_read_bytes: 200,
             ..Usage::default()
         };
         let reads = (
@@ -409,7 +434,7 @@ mod tests {
 
     #[test]
     fn a_request_to_a_store_counts_once_in_each_table_even_if_its_report_is_repeated() {
-        let (mut ledger, now) = (UsageLedger::new(0), Instant::now());
+        let (mut ledger, now) = (UsageLedger::new(), Instant::now());
         let sent = vec![(
             UsageKey::Store(MOUNT),
             Usage {
@@ -417,18 +442,17 @@ mod tests {
                 ..Usage::default()
             },
         )];
-        let of_old_leader = UsageReport {
-            ledger: Some(ledger.id ^ 1),
-            ..cold_read("b", 3)
-        };
         for report in [
             cold_read("a", 1),
             cold_read("a", 1),
             report(Reporter::Node(NodeId(1)), 2, sent),
-            of_old_leader,
         ] {
             ledger.record(report, &mounts(), now);
         }
+        let hour = ledger.present_hour(0);
+        let at_once = hour.rows().map(|row| row.usage.store_reads);
+        assert_eq!(Vec::from_iter(at_once), [2]);
+        ledger.totals.share_all_costs(&ledger.mounts);
         let tables = ledger.tables(now);
         for rows in [
             &tables.mounts,
@@ -450,8 +474,46 @@ mod tests {
     }
 
     #[test]
+    fn a_process_of_0_9_0_is_not_made_to_send_its_totals_again() {
+        let (mut ledger, now) = (UsageLedger::new(), Instant::now());
+        let continued = UsageReport {
+            ledger: Some(7),
+            number: 30,
+            ..cold_read("a", 1)
+        };
+        assert_eq!(ledger.record(continued, &mounts(), now).ledger, 7);
+        assert_eq!(ledger.tables(now).mounts[0].total.read_bytes, 100);
+    }
+
+    #[test]
+    fn each_read_is_in_one_hour_and_the_hours_leave_no_gap() {
+        let (mut ledger, now) = (UsageLedger::new(), Instant::now());
+        let summary = |hour: HourlyUsage| {
+            let bytes = hour.rows().map(|row| row.usage.read_bytes).sum::<u64>();
+            (
+                hour.period.from_ms..hour.period.to_ms,
+                bytes,
+                hour.rows().count(),
+            )
+        };
+        ledger.begin(500);
+        for session in 0..300 {
+            ledger.record(cold_read(&session.to_string(), session), &mounts(), now);
+        }
+        assert!(ledger.take_ended_hour(HOUR_MS - 1).is_none());
+        let first = ledger.take_ended_hour(HOUR_MS + 400).unwrap();
+        assert_eq!(
+            summary(first),
+            (500..HOUR_MS, 30_000, MAX_CLIENTS_OF_HOUR + 1)
+        );
+        ledger.record(cold_read("a", 300), &mounts(), now);
+        let second = ledger.end(HOUR_MS + 900);
+        assert_eq!(summary(second), (HOUR_MS..HOUR_MS + 900, 100, 1));
+    }
+
+    #[test]
     fn a_store_has_the_worst_state_that_a_recent_report_names() {
-        let (mut ledger, now) = (UsageLedger::new(0), Instant::now());
+        let (mut ledger, now) = (UsageLedger::new(), Instant::now());
         let reports = [
             (Reporter::Node(NodeId(2)), StoreState::Failing, 9, "older"),
             (Reporter::Node(NodeId(1)), StoreState::Throttling, 1, "mild"),
@@ -483,7 +545,7 @@ mod tests {
     fn requests_without_an_answer_do_not_make_a_store_ok() {
         let now = Instant::now();
         for (silent, expected) in [(vec![MOUNT], StoreState::Idle), (vec![], StoreState::Ok)] {
-            let mut ledger = UsageLedger::new(0);
+            let mut ledger = UsageLedger::new();
             let sent = Usage {
                 store_lists: 1,
                 ..Usage::default()
@@ -502,7 +564,7 @@ mod tests {
 
     #[test]
     fn each_failed_read_is_in_the_history_once() {
-        let mut ledger = UsageLedger::new(0);
+        let mut ledger = UsageLedger::new();
         let mut now = Instant::now();
         ledger.sweep(now);
         for (number, total) in [(1, 2), (2, 2), (3, 5)] {
@@ -522,7 +584,7 @@ mod tests {
 
     #[test]
     fn running_clients_are_listed_and_ended_ones_are_not() {
-        let (mut ledger, now) = (UsageLedger::new(0), Instant::now());
+        let (mut ledger, now) = (UsageLedger::new(), Instant::now());
         for (session, is_ending) in [(2, false), (3, false), (4, true)] {
             let mut report = cold_read("a", session);
             report.state.release = "9.0.0".to_owned();
@@ -538,7 +600,7 @@ mod tests {
 
     #[test]
     fn any_number_of_labels_takes_a_limited_number_of_rows_and_loses_nothing() {
-        let (mut ledger, now) = (UsageLedger::new(0), Instant::now());
+        let (mut ledger, now) = (UsageLedger::new(), Instant::now());
         for session in 0..3000 {
             ledger.record(
                 cold_read(&format!("job={session}"), session),

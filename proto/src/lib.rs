@@ -38,6 +38,7 @@
 //! | [`cached`], [`browse`] | the cached part of a directory, and of each of its entries |
 //! | [`schedule`] | loads that a mount's options schedule |
 //! | [`usage`], [`price`] | counters of reads and of requests to stores, and their price |
+//! | [`report`] | what the cache has saved in a period |
 //! | [`process`] | the reports of nodes and clients, and the list of clients |
 //! | [`health`], [`history`] | the state of each store; the usage of the last hour |
 //! | [`reachability`] | the nodes that a process cannot reach |
@@ -80,6 +81,7 @@ pub mod process;
 pub mod profile;
 pub mod reachability;
 pub mod refusal;
+pub mod report;
 pub mod ring;
 pub mod schedule;
 pub mod size;

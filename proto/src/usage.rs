@@ -10,6 +10,8 @@ use crate::reachability::UnreachableNode;
 pub const OTHER: &str = "(other)";
 /// The name of the client for which the requests of cache jobs count.
 pub const JOBS: &str = "(jobs)";
+/// The name of the client for which the requests of cache nodes count that no read explains.
+pub const NODES: &str = "(nodes)";
 /// Longest name of a client, in bytes.
 pub const MAX_CLIENT_NAME: usize = 200;
 
@@ -30,10 +32,22 @@ macro_rules! usage {
             pub fn zip(&self, other: &Self, combine: impl Fn(u64, u64) -> u64) -> Self {
                 Self { $($counter: combine(self.$counter, other.$counter),)* }
             }
+
+            /// Returns the counters in the order of their declaration.
+            pub fn to_counters(&self) -> Vec<u64> {
+                vec![$(self.$counter),*]
+            }
+
+            /// Does the reverse. Missing counters are 0.
+            pub fn from_counters(counters: &[u64]) -> Self {
+                let mut counters = counters.iter().copied();
+                Self { $($counter: counters.next().unwrap_or_default(),)* }
+            }
         }
     };
 }
 
+// The history stores the counters in this order, so add new ones at the end.
 usage! {
     /// Read calls; for a node, the requests for blocks that it answered.
     reads,
@@ -55,7 +69,7 @@ usage! {
     store_reads,
     /// Requests to stores that list names. On object stores this includes look-ups.
     store_lists,
-    /// Requests to stores that change something.
+    /// Requests to stores that write, copy or complete something.
     store_writes,
     /// Bytes that were read from stores.
     store_read_bytes,
@@ -65,6 +79,16 @@ usage! {
     stale_answers,
     /// Seconds for which a client cached no metadata, because it had held up writers again and again.
     suspended_seconds,
+    /// The part of `store_reads` that asks only for attributes.
+    store_heads,
+    /// Requests to stores that delete something. They have no price.
+    store_deletes,
+    /// Time that reading `store_read_bytes` took, in microseconds, summed over all calls.
+    store_read_us,
+    /// Number of times that a read began a block: it got the first byte of it.
+    blocks_begun,
+    /// The part of `wait_us` for reads of which no cache had all bytes.
+    miss_wait_us,
 }
 
 impl Usage {
@@ -82,7 +106,7 @@ impl Usage {
     /// Returns the number of all requests to stores.
     pub const fn store_requests(&self) -> u64 {
         let requests = self.store_reads.saturating_add(self.store_lists);
-        requests.saturating_add(self.store_writes)
+        requests.saturating_add(self.store_writes.saturating_add(self.store_deletes))
     }
 
     /// Returns the share of the bytes read that came from a cache; `None` if none were read.
@@ -129,7 +153,7 @@ pub struct UsageReport {
     pub session: u64,
     /// Number of the report. One that is sent again counts once.
     pub number: u64,
-    /// The ledger that has the earlier reports; `None` if `growth` counts from the start of the process.
+    /// A number that the receipt repeats. Only processes of 0.9.0 send it.
     pub ledger: Option<u64>,
     /// Time in which the counters grew, in milliseconds.
     pub period_ms: u64,
@@ -146,7 +170,7 @@ pub struct UsageReport {
 /// The answer to a [`UsageReport`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageReceipt {
-    /// The leader's ledger. A report that names another one was not counted: the process must report its totals.
+    /// That of the report. For any other, a process of 0.9.0 would report its totals again.
     pub ledger: u64,
     /// Pause before the next report, in milliseconds. It grows with the number of processes.
     pub pause_ms: u64,
@@ -157,7 +181,7 @@ pub struct UsageReceipt {
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct UsageTables {
-    /// Time at which this leader began to count, in Unix milliseconds. Processes that ran then report all since their start.
+    /// Time at which this leader began to count, in Unix milliseconds.
     pub since_ms: u64,
     /// A row for each mount.
     pub mounts: Vec<UsageRow>,

@@ -12,7 +12,7 @@ use prometheus_client::registry::Registry;
 
 use crate::erasure::ErasureMetrics;
 use crate::error::UfsOp;
-use crate::usage::StoreUsage;
+use crate::usage::{RequestKind, StoreUsage};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +27,8 @@ pub use volume::VolumeMetrics;
 pub struct UfsMetrics {
     /// The counters of the one store that is opened with this value.
     pub(crate) store: Arc<StoreUsage>,
+    /// True if that store's driver counts its requests. Otherwise each call counts as one.
+    pub(crate) sends_requests: bool,
     pub(crate) erasure: ErasureMetrics,
     volumes: VolumeFamilies,
     pub(crate) calls: CallMetrics,
@@ -87,6 +89,7 @@ impl UfsMetrics {
     pub fn new(registry: &mut Registry) -> Self {
         Self {
             store: Arc::default(),
+            sends_requests: false,
             erasure: ErasureMetrics::register(registry),
             volumes: VolumeFamilies::register(registry),
             calls: CallMetrics::register(registry),
@@ -107,6 +110,9 @@ impl UfsMetrics {
     /// Counts a finished call and records its duration.
     pub(crate) fn observe(&self, op: UfsOp, outcome: UfsOutcome, seconds: f64) {
         self.store.count_call(op, Duration::from_secs_f64(seconds));
+        if let Some(kind) = RequestKind::of_call(op).filter(|_| !self.sends_requests) {
+            self.store.count_request(kind);
+        }
         self.requests(op, outcome).inc();
         self.calls
             .durations

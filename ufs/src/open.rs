@@ -16,6 +16,7 @@ use crate::layer::{
 };
 use crate::local::LocalUfs;
 use crate::memory::MemoryStore;
+use crate::metrics::UfsMetrics;
 use crate::object::{ObjectBackend, ObjectUfs, azure, gcs, s3};
 use crate::options::{OptionSet, RetryPolicy, invalid};
 use crate::ufs::Ufs;
@@ -135,7 +136,12 @@ async fn open_parsed<'a>(
         requests: options.request_rate("ufs_requests", None)?,
     };
     let shape = StoreShape::from_options(&options)?;
-    let metrics = Arc::clone(&context.metrics);
+    let mut metrics = UfsMetrics::clone(&context.metrics);
+    metrics.sends_requests = matches!(
+        parsed.scheme(),
+        Scheme::S3 | Scheme::Gcs | Scheme::Azure | Scheme::Http | Scheme::Hub
+    );
+    let metrics = Arc::new(metrics);
     let has_rates = rates.bytes.is_some() || rates.requests.is_some();
     metrics
         .store

@@ -1,6 +1,7 @@
-//! Counts the calls to the store of one mount, for accounting and for diagnosis.
+//! Counts the requests to the store of one mount, for accounting and for diagnosis.
 
 mod health;
+mod requests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +11,8 @@ use millpond_proto::MountId;
 use millpond_proto::health::{StoreComplaint, StoreErrors, StoreState};
 use millpond_proto::usage::{Usage, UsageKey};
 use parking_lot::Mutex;
+
+pub(crate) use self::requests::{RequestKind, SentRequest};
 
 use self::health::HealthRecord;
 use crate::error::{UfsError, UfsOp};
@@ -121,24 +124,14 @@ impl StoreUsage {
         counts.recent_calls = Duration::ZERO;
     }
 
-    /// Counts a call that has ended.
+    /// Counts the time of a call that has ended.
     pub(crate) fn count_call(&self, op: UfsOp, took: Duration) {
         let mut counts = self.0.lock();
         counts.age(Instant::now());
         counts.recent_calls += took;
         match op {
-            _ if op.changes() => counts.usage.store_writes += 1,
-            UfsOp::Read | UfsOp::ReadLink => counts.usage.store_reads += 1,
-            // Look-ups confirm known files this way, at the price of a read.
-            UfsOp::GetAttributes => {
-                counts.usage.store_reads += 1;
-                counts.metadata_time += took;
-            }
-            UfsOp::Stat | UfsOp::List => {
-                counts.usage.store_lists += 1;
-                counts.metadata_time += took;
-            }
-            // Opening and flushing are not counted.
+            UfsOp::Read => counts.usage.store_read_us += took.as_micros() as u64,
+            UfsOp::GetAttributes | UfsOp::Stat | UfsOp::List => counts.metadata_time += took,
             _ => {}
         }
     }

@@ -47,7 +47,7 @@ impl ReadService {
             .cluster
             .accounts
             .of_file(mount.id, path, mount.path.strip(path)?);
-        self.cluster.count_read(&account, counted);
+        self.cluster.count_read(&account, counted, 1);
         // Bytes that are read for the first time were fetched ahead, and the next files must follow.
         if counted.of(Origin::Memory) < attr.size {
             let record = self.records.of_file(path, attr.size);

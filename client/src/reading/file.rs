@@ -209,7 +209,7 @@ impl FileHandle {
                 data
             }
         };
-        self.count_read(counted);
+        self.count_read(offset, counted);
         self.service.note_read(&self.file, offset);
         self.read_ahead(offset, len, ReadState::Answered);
         Some(data)
@@ -288,8 +288,14 @@ impl FileHandle {
         mode: FetchMode,
     ) -> Result<Bytes, ClientError> {
         let started = Instant::now();
-        let read = self.read_until(offset, len, mode, started).await;
-        self.file.account.count_wait(started.elapsed());
+        let mut counted = OriginBytes::default();
+        let read = self
+            .read_until(offset, len, mode, started, &mut counted)
+            .await;
+        if read.is_ok() {
+            self.count_read(offset, counted);
+        }
+        self.file.account.count_wait(started.elapsed(), counted);
         read.inspect_err(|error| self.service.cluster.accounts.count_failed_read(error))
     }
 
@@ -300,10 +306,10 @@ impl FileHandle {
         len: u32,
         mode: FetchMode,
         started: Instant,
+        counted: &mut OriginBytes,
     ) -> Result<Bytes, ClientError> {
         let deadline = started + self.service.cluster.config.deadline;
         let mut spans = self.plan(offset, len);
-        let mut counted = OriginBytes::default();
         let first = spans.next();
         if let Some(span) = &first
             && !self.service.data.memory.holds_any(&span.piece.id)
@@ -314,7 +320,6 @@ impl FileHandle {
                 .hops
                 .add(Hop::ClientDisk, started.elapsed());
             counted.add(Origin::Disk, data.len() as u64);
-            self.count_read(counted);
             return Ok(data);
         }
         let second = spans.next();
@@ -326,18 +331,17 @@ impl FileHandle {
                     .data
                     .read_part(&self.file, part, mode, deadline)
                     .await?;
-                parts.hand_out(&mut counted)
+                parts.hand_out(counted)
             }
             (Some(first), Some(second)) => {
                 let total = u64::from(len).min(self.file.size - offset) as usize;
                 let spans = [first, second].into_iter().chain(spans);
                 let _memory = self.memory_for_joining(total as u64).await;
                 let mut whole = BytesMut::zeroed(total);
-                Box::pin(self.gather(spans, &mut whole, mode, deadline, &mut counted)).await?;
+                Box::pin(self.gather(spans, &mut whole, mode, deadline, counted)).await?;
                 whole.freeze()
             }
         };
-        self.count_read(counted);
         Ok(data)
     }
 
@@ -406,9 +410,11 @@ impl FileHandle {
             .plan(id, size, offset, u64::from(len))
     }
 
-    /// Counts the bytes of a read, and gives the pool back what it has paid for them.
-    fn count_read(&self, counted: OriginBytes) {
-        self.service.cluster.count_read(&self.file.account, counted);
+    /// Counts the bytes of a read at `offset`, and gives the pool back what it has paid for them.
+    fn count_read(&self, offset: u64, counted: OriginBytes) {
+        let block = self.service.data.layout.block_size().bytes();
+        let blocks_begun = (offset + counted.total()).div_ceil(block) - offset.div_ceil(block);
+        (self.service.cluster).count_read(&self.file.account, counted, blocks_begun);
         if counted.guessed > 0 {
             self.file.record.pool.earn(counted.guessed);
         }

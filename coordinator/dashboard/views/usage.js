@@ -42,7 +42,7 @@ const COLUMNS = [
   numberColumn("Waited", ({ total }) => total.wait_us / 1e6, format.duration),
   numberColumn(
     "Store requests",
-    ({ total }) => total.store_reads + total.store_lists + total.store_writes,
+    ({ total }) => total.store_reads + total.store_lists + total.store_writes + total.store_deletes,
     format.number,
   ),
   numberColumn("From store", ({ total }) => total.store_read_bytes, format.bytes),
@@ -64,7 +64,7 @@ export const usage = {
       ),
       list(tables[group.key]),
       note(
-        `Counted since ${format.time(tables.since_ms)}, without reads from the kernel's page cache. Cost needs prices in the options of a mount.`,
+        `Counted since ${format.time(tables.since_ms)}, without reads from the kernel's page cache. Cost goes by a mount's own prices, or else by its cloud's.`,
       ),
     ];
   },

@@ -15,12 +15,11 @@ use crate::engine::{ClusterCommand, ClusterOp, is_live};
 use crate::job_board::restores::{Round, needless_restores};
 use crate::service::CoordinatorContext;
 use crate::service::audit::token_of_author;
-use crate::usage_ledger::UsageLedger;
 
 /// Longest pause between two rounds. A change of the jobs or the nodes starts one at once.
 const ROUND: Duration = Duration::from_millis(500);
 
-/// Runs the rounds while this coordinator leads, and forgets the reports of nodes and clients when it stops leading.
+/// Runs the rounds while this coordinator leads, and forgets the reports of nodes when it stops leading.
 pub(super) async fn schedule_jobs(context: Arc<CoordinatorContext>) {
     let mut published = context.consensus.published();
     let mut led = false;
@@ -35,7 +34,6 @@ pub(super) async fn schedule_jobs(context: Arc<CoordinatorContext>) {
             run_round(&context, &table, &view).await;
         } else if led {
             context.job_board.lock().reset();
-            *context.usage.lock() = UsageLedger::new(unix_ms(SystemTime::now()));
         }
         led = leads;
         context.metrics.set_jobs(&table);

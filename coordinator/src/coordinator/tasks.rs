@@ -18,6 +18,7 @@ use crate::group::IncomingConnections;
 use crate::raft::GroupMember;
 use crate::service::write_back;
 use crate::service::{ControlService, CoordinatorContext, GroupService};
+use crate::usage_history::{copy_history, record_history};
 
 /// Interval of HTTP/2 pings on a connection, and the time to answer one. A peer that does not answer is disconnected.
 const KEEPALIVE: Duration = Duration::from_secs(10);
@@ -66,6 +67,8 @@ pub(super) fn start_cluster_tasks(context: &Arc<CoordinatorContext>, tasks: &Tas
     tasks.spawn(end_expired_leases(Arc::clone(context)));
     tasks.spawn(announce_address(Arc::clone(context)));
     tasks.spawn(schedule_jobs(Arc::clone(context)));
+    tasks.spawn(record_history(Arc::clone(context)));
+    tasks.spawn(copy_history(Arc::clone(context)));
     tasks.spawn(write_back::maintain_logs(Arc::clone(context)));
 }
 

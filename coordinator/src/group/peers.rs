@@ -1,6 +1,6 @@
 //! Calls to the other coordinators, and the TLS settings of this coordinator's port.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -173,6 +173,20 @@ impl CoordinatorPeers {
         Ok(())
     }
 
+    /// Asks the coordinator at `addr` for files of the usage history beside those called `names`.
+    ///
+    /// # Errors
+    /// It does not answer, or keeps no history.
+    pub(crate) async fn copy_usage(
+        &self,
+        addr: &str,
+        names: Vec<String>,
+    ) -> Result<BTreeMap<String, Vec<u8>>, Failure> {
+        let mut client = self.group_client(addr)?;
+        let asked = client.copy_usage(pb::CopyUsageRequest { names });
+        Ok(call_within(ENTER_TIMEOUT, addr, asked).await?.files)
+    }
+
     /// Returns the connection to `addr`. It is opened at its first use, and again after a failure.
     fn channel(&self, addr: &str) -> Result<Channel, Failure> {
         if let Some(channel) = self.channels.lock().get(addr) {
@@ -225,7 +239,7 @@ impl RaftTransport for CoordinatorPeers {
                 .iter()
                 .map(|(id, format)| (*id, *format))
                 .collect(),
-            _ => std::collections::BTreeMap::new(),
+            _ => BTreeMap::new(),
         };
         let request = pb::ConsensusRequest {
             formats,

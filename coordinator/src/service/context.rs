@@ -24,6 +24,7 @@ use crate::measurements::Measurements;
 use crate::metrics::CoordinatorMetrics;
 use crate::raft::{Consensus, GroupMember};
 use crate::store_trials::StoreTrials;
+use crate::usage_history::UsageFiles;
 use crate::usage_ledger::UsageLedger;
 
 /// The parts of a running coordinator that its calls and background tasks share.
@@ -47,6 +48,8 @@ pub(crate) struct CoordinatorContext {
     pub measurements: Measurements,
     /// The sums of the usage reports.
     pub usage: Arc<Mutex<UsageLedger>>,
+    /// The history of those sums.
+    pub usage_files: UsageFiles,
     /// The latest change of the view, encoded for watchers.
     pub last_view_change: LatestViewChange,
     /// The capacity of the first node that joined while there was no other. Nodes that join at the same time get their

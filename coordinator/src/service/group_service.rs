@@ -135,6 +135,20 @@ impl Group for GroupService {
         }))
     }
 
+    /// Returns files of the usage history that the caller lacks.
+    async fn copy_usage(
+        &self,
+        request: Request<pb::CopyUsageRequest>,
+    ) -> RpcResult<pb::CopyUsageResponse> {
+        require_coordinator(&request)?;
+        let names = request.into_inner().names;
+        let context = Arc::clone(&self.context);
+        let files = tokio::task::spawn_blocking(move || context.usage_files.lacked_by(&names));
+        let files = files.await.map_err(std::io::Error::from).flatten();
+        let files = files.map_err(|error| Failure::internal(error.to_string()))?;
+        Ok(Response::new(pb::CopyUsageResponse { files }))
+    }
+
     /// Stands for election until this coordinator leads.
     async fn lead(&self, request: Request<pb::LeadRequest>) -> RpcResult<pb::LeadResponse> {
         require_coordinator(&request)?;

@@ -68,6 +68,19 @@ impl Monitor for ControlService {
         self.answer_call(ControlRpc::Usage, call).await
     }
 
+    /// Returns the usage and the savings of a period.
+    #[instrument(level = "debug", skip_all)]
+    async fn report(&self, request: Request<Document>) -> RpcResult<Document> {
+        let call = async {
+            let scope = self.authorize_jobs(&request, Right::Inspect)?;
+            leave_to_leader!(self, request, monitor_client.report);
+            Ok(Document::of(
+                &self.make_report(parse(&request)?, scope).await?,
+            ))
+        };
+        self.answer_call(ControlRpc::Usage, call).await
+    }
+
     /// Has a cache node make one page of a directory.
     #[instrument(level = "debug", skip_all)]
     async fn browse(&self, request: Request<Document>) -> RpcResult<Document> {

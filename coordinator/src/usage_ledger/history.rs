@@ -37,8 +37,8 @@ impl RecentUsage {
         elapsed_ms
     }
 
-    /// Spreads `growth` evenly over the `period_ms` before `now`. A process tells a new leader all
-    /// that it has ever counted, and most of that lies before the first step.
+    /// Spreads `growth` evenly over the `period_ms` before `now`. After a time without a leader,
+    /// most of that lies before the first step.
     pub(super) fn add(&mut self, growth: &HistoryStep, period_ms: u64, now: Instant) {
         let end_ms = self.advance(now);
         let period_ms = period_ms.max(1);
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_totals_that_a_new_leader_gets_make_no_peak() {
+    fn a_report_after_a_long_time_without_a_leader_makes_no_peak() {
         let mut recent = RecentUsage::default();
         let began = Instant::now();
         recent.advance(began);

@@ -1,4 +1,4 @@
-//! The usage by mount and by client as Prometheus metrics, which keep what a change of the leader would lose.
+//! The usage by mount and by client as Prometheus metrics.
 
 use std::fmt::Error;
 use std::sync::Arc;

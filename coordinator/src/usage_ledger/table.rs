@@ -1,5 +1,6 @@
 //! One table of usage, with a limited number of rows.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use millpond_proto::MountId;
@@ -10,14 +11,14 @@ use millpond_proto::usage::{OTHER, Usage, UsageRow};
 pub(super) const MAX_ROWS: usize = 1000;
 
 /// Sums by name. Each is kept by mount, so that a price that is set later applies to all of it.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(super) struct UsageTable {
     rows: BTreeMap<String, Row>,
     /// Number of additions so far.
     clock: u64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 struct Row {
     by_mount: BTreeMap<MountId, Usage>,
     last_added: u64,
@@ -51,6 +52,24 @@ impl UsageTable {
                 other.by_mount.entry(mount).or_default().add(&usage);
             }
         }
+    }
+
+    /// Returns the sums by name and mount. All but the `most` busiest names are added up as [`OTHER`].
+    pub(super) fn busiest(&self, most: usize) -> BTreeMap<(&str, MountId), Usage> {
+        let mut rows = Vec::from_iter(&self.rows);
+        rows.sort_by_cached_key(|(_, row)| {
+            let sum = row.sum();
+            let bytes = sum.read_bytes.saturating_add(sum.store_read_bytes);
+            Reverse((bytes, sum.store_requests()))
+        });
+        let mut sums = BTreeMap::<_, Usage>::new();
+        for (rank, (name, row)) in rows.into_iter().enumerate() {
+            let name = if rank < most { name.as_str() } else { OTHER };
+            for (mount, usage) in &row.by_mount {
+                sums.entry((name, *mount)).or_default().add(usage);
+            }
+        }
+        sums
     }
 
     /// Returns all rows by name, with their `rates` and at the `prices` of their mounts.

@@ -78,7 +78,9 @@ pub(super) fn draw_all(history: &History) -> anyhow::Result<[Graph; 6]> {
     let requests = [
         rate("Reads", TEAL, |it| it.usage.store_reads),
         rate("Listings", VIOLET, |it| it.usage.store_lists),
-        rate("Writes", LEAF, |it| it.usage.store_writes),
+        rate("Writes", LEAF, |it| {
+            it.usage.store_writes.saturating_add(it.usage.store_deletes)
+        }),
     ];
     let errors = [
         rate("Throttled", ORANGE, |it| it.errors.throttled),

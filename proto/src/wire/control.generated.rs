@@ -352,6 +352,21 @@ pub struct RestoreRequest {
     #[prost(bool, tag = "2")]
     pub dry_run: bool,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopyUsageRequest {
+    /// The names of the caller's files.
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CopyUsageResponse {
+    /// The content of each file by its name.
+    #[prost(btree_map = "string, bytes", tag = "1")]
+    pub files: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::vec::Vec<u8>,
+    >,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CoordinatorsRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4415,6 +4430,28 @@ pub mod monitor_client {
                 .insert(GrpcMethod::new("millpond.v1.Monitor", "Browse"));
             self.inner.unary(req, path, codec).await
         }
+        /// Takes a ReportQuery. Returns a Report.
+        pub async fn report(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Document>,
+        ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Monitor/Report",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("millpond.v1.Monitor", "Report"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4448,6 +4485,11 @@ pub mod monitor_server {
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status>;
         /// Takes a BrowseQuery, which a cache node carries out. Returns a BrowsedPage.
         async fn browse(
+            &self,
+            request: tonic::Request<super::Document>,
+        ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status>;
+        /// Takes a ReportQuery. Returns a Report.
+        async fn report(
             &self,
             request: tonic::Request<super::Document>,
         ) -> std::result::Result<tonic::Response<super::Document>, tonic::Status>;
@@ -4701,6 +4743,49 @@ pub mod monitor_server {
                     };
                     Box::pin(fut)
                 }
+                "/millpond.v1.Monitor/Report" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportSvc<T: Monitor>(pub Arc<T>);
+                    impl<T: Monitor> tonic::server::UnaryService<super::Document>
+                    for ReportSvc<T> {
+                        type Response = super::Document;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::Document>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Monitor>::report(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -4922,6 +5007,31 @@ pub mod group_client {
             req.extensions_mut().insert(GrpcMethod::new("millpond.v1.Group", "Lead"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns some of the files of the usage history that the caller lacks, the latest first.
+        pub async fn copy_usage(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CopyUsageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CopyUsageResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/millpond.v1.Group/CopyUsage",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("millpond.v1.Group", "CopyUsage"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4964,6 +5074,14 @@ pub mod group_server {
             &self,
             request: tonic::Request<super::LeadRequest>,
         ) -> std::result::Result<tonic::Response<super::LeadResponse>, tonic::Status>;
+        /// Returns some of the files of the usage history that the caller lacks, the latest first.
+        async fn copy_usage(
+            &self,
+            request: tonic::Request<super::CopyUsageRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CopyUsageResponse>,
+            tonic::Status,
+        >;
     }
     /// Between the coordinators of one group: served to those alone who hold its secret.
     #[derive(Debug)]
@@ -5199,6 +5317,49 @@ pub mod group_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LeadSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/millpond.v1.Group/CopyUsage" => {
+                    #[allow(non_camel_case_types)]
+                    struct CopyUsageSvc<T: Group>(pub Arc<T>);
+                    impl<T: Group> tonic::server::UnaryService<super::CopyUsageRequest>
+                    for CopyUsageSvc<T> {
+                        type Response = super::CopyUsageResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CopyUsageRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Group>::copy_usage(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CopyUsageSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -18,6 +18,7 @@ use crate::object::{is_throttled, requested_pause};
 use crate::options::{OptionSet, RetryPolicy};
 use crate::redact::Redactor;
 use crate::ufs::ByteStream;
+use crate::usage::RequestKind;
 
 /// Sends the requests of one mount.
 pub(crate) struct HttpRequests {
@@ -193,7 +194,13 @@ impl HttpRequests {
             if !body.is_empty() {
                 request = request.body(body.clone());
             }
-            let mut response = request.send().await?;
+            let attempt = self.limiter.begin_attempt(match *method {
+                Method::HEAD => RequestKind::Head,
+                _ => RequestKind::Read,
+            });
+            let response = request.send().await;
+            attempt.end(!matches!(&response, Err(error) if error.is_connect()));
+            let mut response = response?;
             let is_followed = |next: &Url| follow == Follow::Anywhere || next.origin() == first;
             match redirect_target(&response).filter(is_followed) {
                 Some(next) if redirects < MAX_REDIRECTS => target = next,

@@ -24,6 +24,7 @@ use crate::object::listing_xml::{ListedNames, filter_listing, take_objects};
 use crate::object::refusal_text::RefusalText;
 use crate::object::trusted_roots::TrustedRoots;
 use crate::object::xml;
+use crate::usage::RequestKind;
 
 /// Creates HTTP clients that record calls.
 pub(crate) struct LoggingConnector {
@@ -193,7 +194,11 @@ impl HttpService for LoggingClient {
         let server = request.uri().authority().cloned();
         // The answer to a HEAD has no code that would tell throttling from an outage.
         let is_head = request.method() == http::Method::HEAD;
+        let query = request.uri().query().unwrap_or_default();
+        let kind = RequestKind::of_object_store(request.method(), query);
+        let attempt = self.limiter.begin_attempt(kind);
         let result = self.execute_logged(&log, request).await;
+        attempt.end(!matches!(&result, Err(error) if error.kind() == HttpErrorKind::Connect));
         let status = result.as_ref().ok().map(|response| response.status());
         if !status.is_some_and(|status| status.is_success()) {
             let code = log.state.lock().text.code.clone();

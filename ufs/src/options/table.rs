@@ -192,25 +192,25 @@ pub(super) const COMMON: &[OptionSpec] = &[
     ),
     plain(
         "price_per_1000_reads",
-        "none",
-        "Price of 1,000 read requests, such as 0.0004, for the costs that `millpond top` shows.",
+        "the cloud's list price",
+        "Price of 1,000 read requests, such as 0.0004, for `millpond top` and `report`.",
     ),
     plain(
         "price_per_1000_lists",
-        "none",
-        "Price of 1,000 requests that list or look up metadata, such as 0.005, for the costs that \
-         `millpond top` shows.",
+        "the cloud's list price",
+        "Price of 1,000 requests that list or look up metadata, such as 0.005, for \
+         `millpond top` and `report`.",
     ),
     plain(
         "price_per_1000_writes",
-        "none",
-        "Price of 1,000 write requests, such as 0.005, for the costs that `millpond top` shows.",
+        "the cloud's list price",
+        "Price of 1,000 write requests, such as 0.005, for `millpond top` and `report`.",
     ),
     plain(
         "price_per_gb",
         "none",
-        "Price of reading 1 GB (10^9 bytes) from the store, such as 0.09, for the costs that \
-         `millpond top` shows.",
+        "Price of reading 1 GB (10^9 bytes) from the store, such as 0.09, for \
+         `millpond top` and `report`.",
     ),
     plain(
         "nodes_only",

@@ -73,7 +73,7 @@ impl FileHandle {
         self.check_read(start..end, &[]).await.ok()?;
         let mut counted = OriginBytes::default();
         counted.add(Origin::NodeDisk, end - start);
-        self.count_read(counted);
+        self.count_read(start, counted);
         Some(mapped)
     }
 
@@ -109,7 +109,7 @@ impl FileHandle {
                 // Bytes from a socket come faster with several requests in flight.
                 is_worth_going_on = copy.from_file;
             }
-            self.count_read(counted);
+            self.count_read(offset + copied as u64, counted);
             // Otherwise the guess that has fetched these bytes would not hear that it was right.
             if counted.ahead > 0 {
                 self.read_ahead(offset + copied as u64, span.len(), ReadState::Answered);
@@ -119,7 +119,9 @@ impl FileHandle {
                 break;
             }
         }
-        file.account.count_wait(started.elapsed());
+        // Nothing of this has waited for a store.
+        file.account
+            .count_wait(started.elapsed(), OriginBytes::default());
         copied
     }
 
@@ -131,8 +133,8 @@ impl FileHandle {
         let mut counted = OriginBytes::default();
         let gathered = self.gather(spans, out, mode, deadline, &mut counted);
         let gathered = gathered.await;
-        self.count_read(counted);
-        self.file.account.count_wait(started.elapsed());
+        self.count_read(offset, counted);
+        self.file.account.count_wait(started.elapsed(), counted);
         gathered.inspect_err(|error| cluster.accounts.count_failed_read(error))
     }
 

@@ -16,8 +16,7 @@ use crate::clock::{self, Age as _};
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// Pause after a report that no coordinator took.
 const FAILURE_PAUSE: Duration = Duration::from_secs(3);
-/// Number of pauses after which an idle process reports anyway: to stay in the list of clients,
-/// and to find out whether a new leader needs its totals.
+/// Number of pauses after which an idle process reports anyway, to stay in the list of clients.
 const IDLE_PAUSES: u32 = 10;
 
 /// Failures in a row from which a node is reported. A restart causes one.
@@ -38,12 +37,10 @@ pub struct UsageReporter {
     reporter: Reporter,
     session: u64,
     number: u64,
-    /// The ledger that has counted `counted`; `None` before the first report, and after the leader has changed.
-    ledger: Option<u64>,
+    /// The totals that a leader has counted.
     counted: UsageTotals,
     /// The time up to which reports cover the counters.
     covered: Instant,
-    started: Instant,
     /// A report without an answer, with its totals. It is sent again unchanged, because it may have been counted.
     unanswered: Option<(UsageReport, UsageTotals)>,
     pause: Duration,
@@ -55,7 +52,6 @@ pub struct UsageReporter {
 impl UsageReporter {
     /// Returns the state of a process that has just started.
     pub fn new(reporter: Reporter) -> Self {
-        let now = clock::now();
         let state = ProcessState {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             ..ProcessState::default()
@@ -64,10 +60,8 @@ impl UsageReporter {
             reporter,
             session: rand::random(),
             number: 0,
-            ledger: None,
             counted: UsageTotals::new(),
-            covered: now,
-            started: now,
+            covered: clock::now(),
             unanswered: None,
             pause: FIRST_PAUSE,
             skipped: 0,
@@ -129,7 +123,7 @@ impl UsageReporter {
     /// Makes the next report the last one, which takes the process off the list of clients.
     pub const fn set_ending(&mut self) {
         self.state.is_ending = true;
-        if self.ledger.is_some() {
+        if self.number > 0 {
             self.skipped = IDLE_PAUSES;
         }
     }
@@ -140,8 +134,8 @@ impl UsageReporter {
     /// # Cancel safety
     /// Safe.
     pub async fn report(&mut self, control: &ControlClient, totals: UsageTotals) -> Duration {
-        // At most three steps: an unanswered report, one that finds a new leader, and the totals for that leader.
-        for _ in 0..3 {
+        // At most two steps: an unanswered report, and a new one.
+        loop {
             let is_repeated = self.unanswered.is_some();
             if !is_repeated {
                 self.prepare(&totals);
@@ -152,7 +146,10 @@ impl UsageReporter {
             match control.report_usage(report).await {
                 Ok(receipt) => {
                     self.pause = Duration::from_millis(receipt.pause_ms);
-                    if self.settle(receipt.ledger) && !is_repeated {
+                    if let Some((_, totals)) = self.unanswered.take() {
+                        self.counted = totals;
+                    }
+                    if !is_repeated {
                         break;
                     }
                 }
@@ -187,24 +184,12 @@ impl UsageReporter {
             reporter: self.reporter.clone(),
             session: self.session,
             number: self.number,
-            ledger: self.ledger,
+            ledger: None,
             period_ms: period.as_millis() as u64,
             growth,
             unreachable: self.unreachable.clone(),
             state,
         };
         self.unanswered = Some((report, totals.clone()));
-    }
-
-    /// Takes the answer of `ledger` to the unanswered report. Returns false if the report was not counted.
-    fn settle(&mut self, ledger: u64) -> bool {
-        let totals = self.unanswered.take().map(|(_, totals)| totals);
-        let is_counted = self.ledger.is_none_or(|known| known == ledger);
-        self.ledger = is_counted.then_some(ledger);
-        self.counted = totals.filter(|_| is_counted).unwrap_or_default();
-        if !is_counted {
-            self.covered = self.started;
-        }
-        is_counted
     }
 }

@@ -13,6 +13,7 @@ use super::controller::{FIRST, LimitController};
 use super::slot_pool::{RequestClass, RequestSlot, SlotOffer, SlotPool};
 use crate::context::InFlightLimit;
 use crate::metrics::UfsMetrics;
+use crate::usage::{RequestKind, SentRequest};
 
 /// The slots for the requests of one mount. A [`LimitController`] sets their number.
 // The layer `Limited` reports how requests ended. Drivers of stores over the network repeat refused
@@ -64,6 +65,11 @@ impl RequestLimiter {
     pub(crate) fn attempt_refused(&self, sent: Instant) {
         self.metrics.calls.refused_attempts.inc();
         self.refused(sent);
+    }
+
+    /// Counts an attempt for the store's bill, once the result is dropped.
+    pub(crate) fn begin_attempt(&self, kind: RequestKind) -> SentRequest<'_> {
+        self.metrics.store.begin_request(kind)
     }
 
     /// Notes for the store's health that an attempt at `host` got the answer `status`, or none.

@@ -4,6 +4,7 @@ use futures::future::BoxFuture;
 use millpond_proto::cached::{CachedQuery, CachedReport};
 use millpond_proto::health::StoreHealth;
 use millpond_proto::job::{Job, JobId, JobList, JobSpec};
+use millpond_proto::report::{Report, ReportQuery};
 use millpond_proto::usage::{UsageReceipt, UsageReport, UsageTables};
 use millpond_proto::wire::pb::{self, Document};
 use millpond_proto::work::{WorkReport, WorkResponse};
@@ -124,6 +125,21 @@ impl ControlClient {
             self.get_document("get the health of stores", &attempt)
                 .await
         })
+    }
+
+    /// Returns the usage and the savings of a period.
+    ///
+    /// # Errors
+    /// `Denied` without the rights of a viewer or a team; `Unavailable`.
+    pub fn report(&self, query: &ReportQuery) -> BoxFuture<'_, Result<Report, NetError>> {
+        let request = Document::of(query);
+        let attempt = move |connection| {
+            let stub = pb::monitor_client::MonitorClient::new(connection);
+            let mut stub = stub.max_decoding_message_size(MAX_VIEW_LEN);
+            let request = request.clone();
+            erase(async move { stub.report(request).await })
+        };
+        Box::pin(async move { self.get_document("get the report", &attempt).await })
     }
 
     /// Has a node measure the cached part of a path. The client's call timeout must allow for a walk
