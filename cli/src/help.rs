@@ -10,7 +10,10 @@ const GROUPS: [(&str, &str); 10] = [
     ("Work with files", "fs du snapshot gc"),
     ("Make and check storage", "format fsck volume write-back"),
     ("Choose what is cached", "load pin unpin free job"),
-    ("See what happens", "status stats top info ring locks"),
+    (
+        "See what happens",
+        "status stats top report info ring locks",
+    ),
     ("Find a fault", "doctor explain access-log debug"),
     (
         "Administer the cluster",
