@@ -170,7 +170,7 @@ pub struct UsageReport {
 /// The answer to a [`UsageReport`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageReceipt {
-    /// That of the report. For any other, a process of 0.9.0 would report its totals again.
+    /// The number in the report. For any other, a process of 0.9.0 would report its totals again.
     pub ledger: u64,
     /// Pause before the next report, in milliseconds. It grows with the number of processes.
     pub pause_ms: u64,
